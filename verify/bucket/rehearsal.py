@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Tests `./test bucket` itself, on servers of this host: rehearsal.py PROXY [SCENARIO…]
+"""Tests `./test bucket` itself against local servers: rehearsal.py PROXY [SCENARIO…]
 
-PROXY is the program fault-proxy. It counts the requests of each run, and gives a server the latency and
-the profile of a cloud. `./test full-rehearsal` starts the emulators, puts SeaweedFS's `weed` into PATH, and runs
-all scenarios. `./test bucket-rehearsal` runs a few of them.
+PROXY is the path of the fault-proxy binary, which counts each run's requests and gives a server the latency and profile
+of a cloud. `./test full-rehearsal` starts the emulators, adds SeaweedFS's `weed` to PATH, and runs all scenarios.
+`./test bucket-rehearsal` runs a few of them.
 """
 
 import contextlib
@@ -30,7 +30,8 @@ import run
 import stores
 
 NO_DELAY = []
-# The user's prefix, and objects that must survive: in it, beside it, and of another run that is still going on.
+# The user's prefix, and objects that the test must not delete: inside the prefix, next to it, and belonging to another
+# run that is still in progress.
 PREFIX = "prod"
 NEIGHBOURS = {"prod/x.lock", "prod/.leaselock/checked-1", "prod2", f"prod/leaselock-test-{'0' * 32}/x.lock"}
 
@@ -78,7 +79,7 @@ def secrets_in_errors():
 
 
 def leftovers():
-    """A program ends and leaves a process in another process group, as chaos does when it is killed."""
+    """Checks that a process left behind in another process group is killed. Killing chaos leaves such processes."""
     program = run.Program(["bash", "-c", "set -m; sleep 300 & echo $!"], os.environ)
     while program.is_running():
         time.sleep(0.05)
@@ -86,14 +87,14 @@ def leftovers():
     with contextlib.suppress(psutil.NoSuchProcess):
         leftover = psutil.Process(int(program.output([]).stdout))
         deadline = time.monotonic() + 30
-        # In a container, nobody may ever reap it.
+        # Wait only until it's a zombie, since in a container it may never be reaped.
         while leftover.status() != psutil.STATUS_ZOMBIE:
             assert time.monotonic() < deadline, "the process has survived"
             time.sleep(0.05)
 
 
 def minio():
-    """The credentials are in a profile, as those of many users are, and its file has a relative path."""
+    """Like many users, takes the credentials from an AWS profile. The credentials file has a relative path."""
     with (
         new_bucket(emulator("MINIO"), NO_DELAY) as bucket,
         tempfile.NamedTemporaryFile("w", dir=ROOT / "target") as file,
@@ -117,7 +118,7 @@ def seaweedfs():
 
 
 def distant_gcs():
-    """The slowest store that the test is meant for: 300 ms for a request, and one write a second."""
+    """Imitates the slowest store that the test supports: 300 ms per request, and one write per second."""
     with new_bucket(emulator("GCS"), ["--latency", "300", "--profile", "gcs", "--limits", "gcs"]) as bucket:
         report = assert_passes(start(bucket.url), bucket)
     assert_limit(report, 1, refused_writes_count="No.")
@@ -133,11 +134,11 @@ def counted_refusals():
 
 
 def stalls():
-    """First single requests stall, and then all at once, because the proxy itself is stopped."""
+    """Stalls individual requests first, then all requests at once by suspending the proxy."""
     with new_bucket(emulator("MINIO"), ["--stall-per-mille", "20"]) as bucket:
         report = measure("stalls", bucket)
         assert bucket.requests() < 2_500
-    # A stall of this host adds to those of the proxy.
+    # Stalls on this host add to the ones that the proxy injects.
     assert 1 <= float(re.search(r"stall\?\*\* ([\d.]+) %", report)[1]) <= 10, report
     assert "independent?** Yes." in report
 
@@ -155,8 +156,8 @@ def stalls():
 
 
 def profiles():
-    """An emulator differs from its cloud's profile, until the proxy gives it that profile."""
-    # The proxy leaves conditional reads and most of a listing to the emulator.
+    """Checks that each emulator differs from its cloud's profile until the proxy applies that profile."""
+    # These differences remain, because the proxy leaves conditional reads and most of each listing to the emulator.
     of_fake_gcs = [
         "the `Date` of a 304 is before the last write by up to",
         "listings have ETags without quotes",
@@ -174,7 +175,7 @@ def profiles():
 
 
 def failure():
-    """The first part crashes, and leaves objects."""
+    """Checks that the cleanup still runs when the first part crashes and leaves objects behind."""
     with new_bucket(emulator("AZURITE"), ["--latency", "300"]) as bucket:
         test = start(bucket.url)
         wait_until(lambda: bucket.keys() != NEIGHBOURS, test)
@@ -186,13 +187,13 @@ def failure():
 
 
 def ctrl_c():
-    """The interruption comes when the most processes run."""
+    """Interrupts the test during chaos, when the most processes are running."""
     with new_bucket(emulator("AZURITE"), NO_DELAY) as bucket:
         test = start(bucket.url)
         wait_until(lambda: any("/chaos/" in key for key in bucket.keys()), test)
         descendants = psutil.Process(test.pid).children(recursive=True)
         os.killpg(test.pid, signal.SIGINT)
-        # An impatient second one must not end the cleanup.
+        # A second Ctrl-C must not abort the cleanup.
         next(line for line in test.stdout if "-- Cleanup" in line)
         os.killpg(test.pid, signal.SIGINT)
 
@@ -205,10 +206,10 @@ def ctrl_c():
 
 
 def start(url, login=None):
-    """Starts the test in a process group of its own, as a shell would, and without this user's credentials."""
+    """Starts the test in its own process group, as a shell would, and without the current user's credentials."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "LEASELOCK_"))}
     environment |= {"AWS_CONFIG_FILE": os.devnull, "AWS_SHARED_CREDENTIALS_FILE": os.devnull}
-    # Nothing listens there, so the host has no role.
+    # Nothing listens on this port, so no EC2 instance profile is found.
     environment |= {"AWS_EC2_METADATA_SERVICE_ENDPOINT": "http://127.0.0.1:1"}
     return subprocess.Popen(
         [ROOT / "test", "bucket", url],
@@ -221,7 +222,7 @@ def start(url, login=None):
 
 
 def finish(test):
-    """Returns the exit code and the output. The test limits the time of its parts itself."""
+    """Waits for the test and returns its exit code and output. The test enforces its own timeouts."""
     output = test.stdout.read()
     return test.wait(), output
 
@@ -239,7 +240,7 @@ def wait_until(condition, test):
 
 
 def assert_passes(test, bucket):
-    """Returns the report."""
+    """Asserts that the test passes, leaks no secret and stays within its request estimate. Returns the report."""
     code, output = finish(test)
     print(f"{output}\nThe proxy has counted {bucket.requests():,} requests.", flush=True)
     assert code == 0 and ": not run" not in output
@@ -253,7 +254,7 @@ def assert_passes(test, bucket):
 
 
 def measure(what, bucket):
-    """Runs one of the measurements alone, and returns its section of the report."""
+    """Runs a single measurement and returns its section of the report."""
     environment = os.environ | {"LEASELOCK_TEST_BUCKET": bucket.url.replace("?", f"/leaselock-test-{'1' * 32}?")}
     program = run.PROGRAMS / "leaselock-bucket"
     report = subprocess.check_output([program, what], env=environment, text=True)
@@ -263,7 +264,7 @@ def measure(what, bucket):
 
 
 def differences(report):
-    """The behaviours in which the report says that the bucket differs from its profile."""
+    """Returns the behaviours that the report marks as differing from the profile."""
     found = re.findall(r"^\| ([^|]+) \| [^|]+ \| \*\*differs", report, re.MULTILINE)
     assert f"differs from the profile in {len(found)} of" in report, report
     return found
@@ -271,8 +272,9 @@ def differences(report):
 
 def assert_limit(report, writes_per_second, refused_writes_count):
     low, high = map(float, re.search(r"take\?\*\* Between ([\d.]+) and (\d+\.\d)", report).groups())
-    # A stall of this host lowers the measured rates, so the upper end of the range may be below the limit. And a
-    # short stage can hide a rate just above the limit, so that only the next one, at twice the rate, shows it.
+    # The bounds are loose for two reasons. A stall on this host lowers the measured rates, so `high` may be below the
+    # limit. And a short stage may get away with a rate just above the limit, so that throttling only shows in the next
+    # stage, at twice the rate.
     assert 0 < low <= writes_per_second and high <= 4.5 * writes_per_second, (low, high)
     assert f"count against the limit?** {refused_writes_count}" in report
 
@@ -281,7 +283,7 @@ def assert_limit(report, writes_per_second, refused_writes_count):
 
 
 class Bucket:
-    """A new bucket. We look into it with requests of our own, which do not go through the proxy."""
+    """A newly created bucket. We inspect it with our own requests, which bypass the proxy."""
 
     def __init__(self, server, address, proxy):
         self.name = f"rehearsal-{secrets.token_hex(4)}"
@@ -310,17 +312,17 @@ class Bucket:
 
     def assert_no_secret_in(self, output):
         (secret,) = (value for name, value in self.options.items() if name.endswith("_key"))
-        # The longest word of a secret is the same in every encoding of it.
+        # Search for the secret's longest word, which is the same however the secret is encoded.
         assert max(re.findall(r"[\w-]+", secret), key=len) not in output
 
 
 @contextlib.contextmanager
 def new_bucket(server, proxy_arguments):
-    """Yields a bucket that has the neighbours. It must have these and nothing else at the end."""
+    """Yields a bucket containing NEIGHBOURS, and asserts afterwards that it contains exactly those objects."""
     address = re.search(r"127\.0\.0\.1:\d+", server)[0]
     with crowds.run_proxy(sys.argv[1], address, proxy_arguments) as proxy:
         bucket = Bucket(server, address, proxy)
-        # Just after its start, SeaweedFS can leave a write unanswered for longer than our client waits.
+        # Try three times: just after starting, SeaweedFS can take longer to answer a write than our client waits.
         for key in [*NEIGHBOURS] * 3:
             with contextlib.suppress(TimeoutError):
                 bucket.client.create(key)
@@ -335,7 +337,7 @@ def emulator(name):
 
 @contextlib.contextmanager
 def run_seaweedfs():
-    """Yields the URL of a SeaweedFS that checks signatures."""
+    """Starts a SeaweedFS server that verifies signatures, and yields its URL."""
     names = [f"{part}.port{protocol}" for part in ("s3", "master", "volume", "filer") for protocol in ("", ".grpc")]
     ports = dict(zip(names, stores.free_ports(len(names)), strict=True))
     url = stores.url("seaweedfs", ports["s3.port"], secret_key=secrets.token_hex(16))

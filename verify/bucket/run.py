@@ -1,13 +1,15 @@
 #!/usr/bin/env python3
-"""Tests the bucket in LEASELOCK_TEST_BUCKET, below a fresh prefix. `./test bucket URL` calls this three times:
+"""Tests the bucket in LEASELOCK_TEST_BUCKET, under a fresh prefix. `./test bucket URL` calls this three times:
 
     announce    refuses what cannot be the URL of a bucket, and says what a run sends; needs no build
     connect     sends one listing, to try the credentials; needs only the command
     run TESTS   runs all parts, deletes their objects and prints the report; TESTS is the program of tests/it
 
-Each part is another program, whose output we filter, because a store's errors can quote a key or a signed URL. The
-report never quotes an error. Exits with 1 if a part fails or objects are left, and with 130 if a signal has cut the
-parts short. Once the cleanup has begun, signals are ignored, and the run ends with its report.
+Each part runs as a separate program. We redact its output, because store errors can quote a key or a signed URL. The
+report never quotes errors.
+
+Exits with 1 if a part fails or objects are left behind, and with 130 if a signal interrupts the parts. Once the cleanup
+has begun, signals are ignored and the run goes on to print its report.
 """
 
 import contextlib
@@ -30,23 +32,23 @@ PROGRAMS = ROOT / "target/debug"
 REPORT = ROOT / "target/bucket-report.md"
 SCHEMES = ["s3", "s3a", "gs", "az", "azure", "adl", "abfs", "abfss", "https"]
 
-# An estimate with a margin. `./test bucket-rehearsal` counts the requests of real runs, and compares them with it.
+# An estimate, with a margin. `./test bucket-rehearsal` checks it against the request counts of actual runs.
 REQUESTS = 15_000
-# For writes and listings, which are the most expensive requests. The announcement names the source.
+# The price of writes and listings, the most expensive requests. `announce` cites the source.
 DOLLARS_PER_REQUEST = 0.005 / 1000
 
 CROWD_SIZE = 16
 CHAOS_SECONDS = 75
 CONFORMANCE_TESTS_AT_ONCE = 4
-# The seconds after which a program counts as hung, and those that it has to end after SIGTERM. Chaos needs up to 65
-# to end its own processes. The cleanup ignores SIGTERM (see `clean`), so a hung one is killed after
-# TIME_LIMIT + TERM_PATIENCE.
+# A program counts as hung after TIME_LIMIT seconds, and then has TERM_PATIENCE seconds to exit after SIGTERM. Chaos
+# needs up to 65 s to stop its own processes. The cleanup ignores SIGTERM (see `clean`), so if it hangs, it's killed
+# after TIME_LIMIT + TERM_PATIENCE.
 TIME_LIMIT = 600
 TERM_PATIENCE = 70
 # The signals that end the test early.
 INTERRUPTIONS = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP)
 
-# The conformance tests that cannot pass on every store that is fit, and why.
+# Conformance tests that can fail even on a fit store, each with the reason.
 SKIPPED_TESTS = {
     "lease_without_auto_renewal_lasts_while_it_is_renewed": "stops its clock, so a throttled write would wait for ever",
 }
@@ -59,16 +61,16 @@ LEFT_OUT = """\
 
 
 class Interrupted(Exception):
-    """A signal has asked us to stop."""
+    """Raised after a signal asks us to stop."""
 
 
 class Unusable(Exception):
-    """No further part should run. The message is for the report."""
+    """Raised to skip the remaining parts. The message goes into the report."""
 
 
 @dataclasses.dataclass
 class Output:
-    """What a program has left, without secrets."""
+    """A finished program's exit code and output, with secrets redacted."""
 
     code: int
     stdout: str
@@ -85,8 +87,8 @@ class Section:
 
 def main():
     url = os.environ.get("LEASELOCK_TEST_BUCKET", "")
-    # Every call checks the URL. After a `#`, our folder would not be part of the prefix, and the tests would write
-    # and delete among the user's own objects.
+    # Validate the URL on every call. If it contained a `#`, our folder would be appended to the fragment instead of the
+    # prefix, and the tests would write and delete among the user's own objects.
     if not re.fullmatch(rf"({'|'.join(SCHEMES)})://[^/?#\s]+[^#]*", url):
         return refuse_url()
 
@@ -101,7 +103,7 @@ def main():
 
 
 def refuse_url():
-    # We do not quote the URL, because a mistyped one may have a secret anywhere.
+    # Don't echo the URL: a mistyped one could have a secret anywhere in it.
     say("usage: ./test bucket URL")
     say("The URL must name a bucket, as in s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX.")
     say("To test a directory, use `leaselock doctor`.")
@@ -121,7 +123,7 @@ def announce():
 
 
 class Run:
-    """One use of the bucket, below a prefix of its own."""
+    """One test run against the bucket, under its own prefix."""
 
     def __init__(self, url):
         self.folder = f"leaselock-test-{secrets.token_hex(16)}"
@@ -131,26 +133,26 @@ class Run:
         self.is_interrupted = False
         self.wants_bare_etags = False
 
-        # The user's own settings of leaselock could name another store, or change what the tests assume.
+        # Drop the user's leaselock settings, which could select another store or break the tests' assumptions.
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("LEASELOCK_")}
-        # Chaos runs its commands in a temporary folder, where a relative path would not lead to the credentials.
+        # Make credential paths absolute, because chaos runs its commands in a temporary directory.
         for name, value in os.environ.items():
             if name.startswith(("AWS_", "AZURE_", "GOOGLE_", "SSL_")) and is_path_variable(name, value):
                 self.environment[name] = os.path.abspath(value)
-        # Arguments would show the URL's secrets to every user of the host.
+        # Pass the URL in the environment. As an argument, its secrets would be visible to every user on the host.
         self.environment.update(LEASELOCK_TEST_BUCKET=self.url, LEASELOCK_STORE=self.url, LEASELOCK_CONFIG="")
 
         for number in INTERRUPTIONS:
-            # Under nohup, a hangup is to be ignored.
+            # Under nohup, keep ignoring SIGHUP.
             if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:
                 signal.signal(number, self.on_signal)
 
     def on_signal(self, _number, _frame):
-        # An exception from here could come between the start of a program and its bookkeeping.
+        # Only set a flag. An exception raised here could land between starting a program and recording it.
         self.is_interrupted = True
 
     def connect(self):
-        # If this run ends early, the report of another store could be taken for its own.
+        # Remove the old report. If this run ended early, another store's report could be mistaken for this one's.
         REPORT.unlink(missing_ok=True)
         try:
             listing = self.call([PROGRAMS / "leaselock", "ls"])
@@ -205,7 +207,7 @@ class Run:
             if finding["verdict"] == "passed":
                 table += f"| {finding['check']} | {finding['seen']} |\n"
             else:
-                # What it has seen may be the store's error, with the names of accounts and hosts.
+                # Keep `seen` out of the report. It may be a store error that names accounts and hosts.
                 say(f"{finding['check']}: {finding['seen']}")
                 risk = f"; risk: {finding['consequence']}" if finding["consequence"] else ""
                 table += f"| {finding['check']} | **{finding['verdict']}**{risk} |\n"
@@ -221,7 +223,7 @@ class Run:
         return Section("passed", table)
 
     def skipped_for_bare_etags(self):
-        """The result of a part that does without the library's check, if the store needs what that finds out."""
+        """Returns the result for a part that bypasses the store check, and so can't adapt to unquoted ETags."""
         return Section("not run", "This part sends ETags with their quotes, which this store does not accept.")
 
     def measure(self, what):
@@ -237,7 +239,7 @@ class Run:
         paths = {name: module + name for module, name in re.findall(r"(\S+::)(\w+): test", listed.stdout)}
         names = [name for name in paths if name not in SKIPPED_TESTS]
 
-        # Each test has a process of its own, as under nextest.
+        # Run each test in its own process, as nextest does.
         commands = [[tests, "--ignored", "--exact", paths[name]] for name in names]
         outputs = self.call_all(commands, at_once=CONFORMANCE_TESTS_AT_ONCE)
         failed = [name for name, output in zip(names, outputs, strict=True) if "ok. 1 passed" not in output.stdout]
@@ -254,13 +256,13 @@ class Run:
     def run_chaos(self):
         options = ["--store", "bucket", "--seconds", str(CHAOS_SECONDS), "--command", PROGRAMS / "leaselock"]
         chaos = self.call([PROGRAMS / "leaselock-chaos", *options])
-        # The output begins with two paragraphs: the table and its legend.
+        # The first two paragraphs of the output are the table and its legend.
         table = "\n\n".join(chaos.stdout.split("\n\n")[:2])
-        # The line ends with the restarts of the store, of which a real bucket has none.
+        # Cut the line before the restart count, since a real bucket is never restarted.
         counts = "".join(re.findall(r"^bucket: (.*); 0 restarts", chaos.stdout, re.MULTILINE))
         text = f"Processes were killed and frozen for {CHAOS_SECONDS} s: {counts}.\n\n```text\n{table}\n```"
-        # The violations quote the logs of commands, which may name the bucket. So we only mention them, except
-        # for those that say that the run was too quiet to test anything.
+        # Violations quote the CLI's logs, which may name the bucket, so the report only says that there were some. The
+        # exception is "proves nothing", which means that the run was too quiet to test anything.
         for missing in re.findall(r"^VIOLATION bucket: proves nothing: (no [a-z ]+)$", chaos.stdout, re.MULTILINE):
             text += f"\n\nThe run proves nothing, because it had {missing}."
         if re.search(r"^VIOLATION (?!bucket: proves nothing)", chaos.stdout, re.MULTILINE):
@@ -268,9 +270,9 @@ class Run:
         return Section("passed" if chaos.code == 0 else "FAILED", text)
 
     def clean(self):
-        # A new program is in our process group for a moment, before it has its own session. A Ctrl-C could kill the
-        # cleanup then, unless it has inherited that these signals are ignored. We go on ignoring them ourselves,
-        # because only the report is left to do.
+        # A new program is briefly in our process group before it gets its own session. Ctrl-C could kill the cleanup in
+        # that window, unless it inherits SIG_IGN for these signals. We don't restore our handlers afterwards, since
+        # only the report remains.
         for number in INTERRUPTIONS:
             signal.signal(number, signal.SIG_IGN)
 
@@ -286,7 +288,10 @@ class Run:
         return self.call_all([command], at_once=1, is_interruptible=is_interruptible)[0]
 
     def call_all(self, commands, at_once, is_interruptible=True):
-        """Returns the outputs, and shows those of failures. No program is left running, even after an exception."""
+        """Runs the commands, prints the output of those that fail, and returns all outputs.
+
+        No program is left running, even after an exception.
+        """
         programs = []
         try:
             while True:
@@ -315,7 +320,7 @@ class Run:
 
 
 class Program:
-    """A program in a session of its own, so that Ctrl-C reaches only us, and we decide when it stops."""
+    """A program running in its own session, so that Ctrl-C reaches only us and we decide when to stop it."""
 
     def __init__(self, command, environment):
         self.deadline = time.monotonic() + TIME_LIMIT
@@ -336,8 +341,11 @@ class Program:
         return self.process.returncode is None
 
     def kill_leftovers(self):
-        """If chaos crashes or is killed, its contenders live on in process groups of their own, and would write after
-        the cleanup. They are still in its session, whose id no other process can get while one of them lives."""
+        """Kills every process that remains in the program's session.
+
+        If chaos crashes or is killed, its contenders survive in their own process groups and would write after the
+        cleanup. They stay in its session, whose id can't be reused while any of them is alive.
+        """
         for entry in Path("/proc").glob("[0-9]*"):
             with contextlib.suppress(ProcessLookupError):
                 if os.getsid(int(entry.name)) == self.process.pid:
@@ -361,27 +369,27 @@ class Program:
 
 
 def is_path_variable(name, value):
-    """The name counts too, because a profile or an account may happen to be called like a file."""
+    """Whether the variable holds a path. Checks the name too, since a profile or account may share a file's name."""
     endings = ("_FILE", "_PATH", "_DIR", "_BUNDLE", "_CREDENTIALS", "_SERVICE_ACCOUNT")
     return name.endswith(endings) and os.path.exists(value)
 
 
 def secrets_in(url, environment):
-    """The values of the options and variables whose names suggest a secret, the longest first."""
+    """Returns the values of URL options and environment variables whose names suggest a secret, longest first."""
     options = [option.partition("=")[::2] for option in url.partition("?")[2].split("&")]
     found = set()
     for name, value in [*options, *environment.items()]:
         if re.search("key|secret|token|password|sas|sig|connection_string", name, re.IGNORECASE):
             found |= {value, unquote(value)}
-    # A short value, such as `true`, would also match ordinary words.
+    # Skip short values such as `true`, which would also match ordinary words.
     return sorted((value for value in found if len(value) >= 8), key=len, reverse=True)
 
 
 def without_secrets(text, known_secrets):
     for secret in known_secrets:
         text = text.replace(secret, "…")
-    # Credentials may also come from files and token services. Errors show those in signed URLs, and S3 repeats a
-    # request whose signature it has refused.
+    # Credentials can also come from files and token services, so we don't know them all. They appear in errors as part
+    # of a signed URL, or when S3 rejects a signature and echoes the request.
     text = re.sub(r"(?i)\b(sig|signature|credential|security-token)([=:])[^&\s<\"\\]+", r"\1\2…", text)
     return re.sub(r"<(AWSAccessKeyId|SignatureProvided|CanonicalRequestBytes|Token-0)>[^<]*", r"<\1>…", text)
 
@@ -413,7 +421,7 @@ def describe_commit():
 
 
 def say(text, file=sys.stderr):
-    # After a hangup, or a Ctrl-C that has ended `tee`, the cleanup must still run.
+    # Ignore write errors. The cleanup must still run after a hangup, or after Ctrl-C has killed `tee`.
     with contextlib.suppress(OSError):
         print(text, file=file, flush=True)
 

@@ -1,8 +1,8 @@
-//! How long each kind of request takes that a lock sends.
+//! Measures the latency of each kind of request that a lock sends.
 //!
-//! Requests go one after the other, on a connection that is already open. Each write is for another
-//! object than the one before, because some stores take only one write a second to an object, and
-//! we would measure their throttling instead of their latency.
+//! Requests are sent sequentially over a connection that's already open. Consecutive writes go to
+//! different objects, because some stores allow only one write per second to an object, and we
+//! would otherwise measure their throttling instead of their latency.
 
 use std::time::{Duration, Instant};
 
@@ -12,19 +12,19 @@ use object_store::{Error, GetOptions, ObjectStoreExt, PutMode};
 use crate::prefix::{Result, TestPrefix, in_time};
 
 const SAMPLES: usize = 20;
-/// The pause between two kinds of writes. Google allows an object one write a second.
+/// Pause between two kinds of write. Google allows one write per second to an object.
 const REST: Duration = Duration::from_millis(1_100);
 
-/// Returns a table of the latencies.
+/// Measures the latencies and returns them as a Markdown table.
 ///
 /// # Errors
-/// Most requests of one kind have failed.
+/// Fails if the warm-up listing fails, or if at least half of the requests of one kind do.
 pub(crate) async fn measure(prefix: &TestPrefix) -> Result<String> {
     let objects = &prefix.objects;
     let folder = prefix.key("latencies");
     let keys: Vec<_> = (0..SAMPLES).map(|number| folder.clone().join(number.to_string())).collect();
     let list = || objects.list(Some(&folder)).try_collect::<Vec<_>>();
-    // The first request also logs in and opens the connection.
+    // Warm up: the first request also authenticates and opens the connection.
     in_time(list()).await?;
 
     let mut creations = Samples::new("create");
@@ -44,7 +44,7 @@ pub(crate) async fn measure(prefix: &TestPrefix) -> Result<String> {
         let poll = async {
             match objects.get_opts(key, options).await {
                 Err(Error::NotModified { .. }) => Ok(()),
-                // Some servers ignore the condition, which locks tolerate.
+                // Some servers ignore `If-None-Match`, which locks tolerate.
                 other => other?.bytes().await.map(drop),
             }
         };
@@ -72,7 +72,7 @@ pub(crate) async fn measure(prefix: &TestPrefix) -> Result<String> {
     Ok(table)
 }
 
-/// The requests of one kind.
+/// The latencies and errors for one kind of request.
 struct Samples {
     name: &'static str,
     times: Vec<Duration>,
@@ -84,7 +84,8 @@ impl Samples {
         Self { name, times: Vec::new(), errors: Vec::new() }
     }
 
-    /// Sends a request, and notes its time or its error. Real stores fail now and then.
+    /// Sends a request and records its latency or its error. Occasional errors are normal on a real
+    /// store.
     async fn time<T>(
         &mut self,
         request: impl Future<Output = object_store::Result<T>>,

@@ -1,8 +1,8 @@
 //! The parts of `./test bucket` that need raw requests, without the library's retries and pacing.
 //!
-//! `run.py` starts this program with the URL of a fresh prefix in `LEASELOCK_TEST_BUCKET`. The
-//! measurements print a section of the report, in Markdown. Errors go to standard error, and may
-//! quote a signed URL, so `run.py` filters them.
+//! `run.py` runs this program with `LEASELOCK_TEST_BUCKET` set to the URL of a fresh prefix. Each
+//! measurement prints its section of the report in Markdown. Errors go to stderr and may quote a
+//! signed URL, so `run.py` redacts them.
 
 #![allow(clippy::disallowed_methods, reason = "measures a real store in real time")]
 

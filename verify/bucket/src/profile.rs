@@ -1,7 +1,7 @@
-//! Where the bucket differs from the profile that our tests have for its cloud.
+//! Compares the bucket with its cloud's *profile*, the behaviour that our tests imitate.
 //!
-//! A difference is no failure. It says that the tests have run in another world than this one, so
-//! that the profile should be corrected, or that the server is not the cloud whose API it has.
+//! A difference isn't a failure. Either our tests assume the wrong behaviour and the profile should
+//! be corrected, or the server implements the cloud's API but isn't that cloud.
 
 use std::fmt::Display;
 use std::time::{Duration, SystemTime};
@@ -14,16 +14,17 @@ use object_store::{Error, GetOptions, ObjectStoreExt, PutMode, PutOptions, Updat
 
 use crate::prefix::{Result, TestPrefix, in_time};
 
-/// How far a date lags depends on the fraction of the second, so the samples span several seconds.
-/// With 300 ms for a request, a quarter of them shows S3's largest lag.
+/// The lag of a `Date` depends on where in the second the request falls, so the samples span
+/// several seconds. At 300 ms per request, a quarter of them show S3's maximum lag.
 const SAMPLES: usize = 40;
 const SAMPLE_PAUSE: Duration = Duration::from_millis(70);
-/// The pause between two changes of one object. Google allows one a second.
+/// Pause between two changes to the same object. Google allows one per second.
 const REST: Duration = Duration::from_millis(1_100);
-/// Some servers keep each part of a key as the name of a file, which must be short.
+/// Segment length in long keys. Some servers store each segment as a file name, which must be
+/// short.
 const SEGMENT_BYTES: usize = 100;
 
-/// The cloud whose API the store at `url` has.
+/// Returns the cloud whose API the store at `url` implements.
 pub(crate) fn cloud_of(url: &str) -> Cloud {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let host = rest.split(['/', '?']).next().unwrap_or_default();
@@ -36,10 +37,10 @@ pub(crate) fn cloud_of(url: &str) -> Cloud {
     }
 }
 
-/// Returns a table of the profile beside the bucket, and the number of differences.
+/// Returns a table comparing the profile with the bucket, followed by the number of differences.
 ///
 /// # Errors
-/// An ordinary write, read or listing has failed.
+/// Fails if an ordinary write, read or listing fails.
 pub(crate) async fn compare(prefix: &TestPrefix, cloud: Cloud) -> Result<String> {
     let profile = cloud.profile();
     let mut comparison = Comparison { prefix, cloud, rows: Vec::new() };
@@ -63,10 +64,10 @@ struct Row {
 }
 
 impl Comparison<'_> {
-    /// Compares each `Date` with the `Last-Modified` of a write that was done by then. Both come
-    /// from the store, so this host's clock does not matter.
+    /// Compares each response's `Date` with the `Last-Modified` of a write that had already
+    /// completed. Both come from the store, so the local clock doesn't matter.
     async fn dates(&mut self, dates: Dates) -> Result<()> {
-        // The most seconds that a `Date` was behind, by the status that we have asked for.
+        // The largest `Date` lag seen for each status, in seconds.
         let mut lags = [(200, "a success", None), (304, "a 304", None), (404, "a 404", None)];
         let mut dated_ahead = 0;
         for number in 0..SAMPLES {
@@ -74,7 +75,7 @@ impl Comparison<'_> {
             let version = self.prefix.write(&key, PutMode::Create).await?;
             let answered = SystemTime::now();
 
-            // They go out together, because each moment after the write hides some of the lag.
+            // Send the reads concurrently, because any delay after the write hides some of the lag.
             let missing = self.key("dates/missing")?;
             let (found, unchanged, absent) = tokio::join!(
                 self.read(&key, None),
@@ -119,7 +120,7 @@ impl Comparison<'_> {
     }
 
     async fn refusals(&mut self) -> Result<()> {
-        // The emulators answer like this by themselves, so the profile need not say it.
+        // These statuses aren't in the profile, because the emulators already return them.
         let (second_create, update_of_missing) = match self.cloud {
             Cloud::S3 => (412, 404),
             Cloud::Azure => (409, 412),
@@ -170,12 +171,12 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    /// The key of `name`, which may have slashes.
+    /// Returns the full key for `name`, which may contain slashes.
     fn key(&self, name: &str) -> Result<Path> {
         Ok(Path::parse(format!("{}/profile/{name}", self.prefix.path))?)
     }
 
-    /// A key of this length, with the prefix.
+    /// Returns a key that is `bytes` long, including the prefix.
     fn long_key(&self, bytes: usize) -> Result<Path> {
         let mut key = self.key("long")?.to_string();
         while key.len() < bytes {
@@ -189,13 +190,14 @@ impl Comparison<'_> {
         let watch = ResponseWatch::default();
         let extensions = watch.extensions();
         let options = GetOptions { if_none_match, extensions, ..GetOptions::default() };
-        // The watch has all that we need, also of a refusal.
+        // Ignore the result. `watch` records all we need, even from an error response.
         let _ = in_time(async { self.prefix.objects.get_opts(key, options).await?.bytes().await })
             .await;
         watch
     }
 
-    /// Returns "accepted", or the status of the refusal.
+    /// Attempts a write, and returns "accepted", the HTTP status of the rejection, or "no
+    /// response".
     async fn try_write(&self, key: &Path, mode: PutMode) -> String {
         let watch = ResponseWatch::default();
         let options = PutOptions { mode, extensions: watch.extensions(), ..PutOptions::default() };
@@ -233,8 +235,8 @@ impl Comparison<'_> {
     }
 }
 
-/// The most seconds by which a `Date` with this status can be before the `Last-Modified` of a write
-/// that is already done. That is so at the very start of a second.
+/// Returns how many seconds the `Date` of a response with this status can lag behind the
+/// `Last-Modified` of a completed write. The worst case is at the very start of a second.
 fn largest_lag(dates: Dates, status: u16) -> u64 {
     let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000);
     seconds_behind(dates.of_response(now, status, 1.0), dates.of_object(now))

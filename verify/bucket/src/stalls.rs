@@ -1,11 +1,11 @@
-//! How often a request stalls, and whether a copy of it is answered sooner.
+//! Measures how often a request stalls, and whether a copy of it is answered sooner.
 //!
-//! Our benchmarks assume that one request in a hundred takes a second or more longer than usual,
-//! independently of all others. Only then does the library gain by hedging a slow request with a
-//! copy. If a stall holds up everything for its object, the copy merely waits with the original.
+//! Our benchmarks assume that one request in a hundred takes at least a second longer than usual,
+//! independently of all other requests. Hedging helps only if stalls are independent: if a stall
+//! blocks every request for the object, the copy just waits along with the original.
 //!
-//! Each worker reads and updates an object of its own, as a waiter and a holder do. It awaits both a
-//! slow request and its copy, so that we learn which came back first.
+//! Each worker reads and updates its own object, as a waiter and a holder would. It awaits both a
+//! slow request and its copy, to find out which returns first.
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
@@ -19,31 +19,32 @@ use object_store::{Error, ObjectStoreExt, PutMode, UpdateVersion};
 use crate::prefix::{Result, TestPrefix, in_time};
 
 const WORKERS: usize = 32;
-/// Each worker sends this many updates, with three reads before each. That makes 2,048 requests.
+/// Each worker sends this many updates, each preceded by three reads, for 2,048 requests in total.
 const ROUNDS: usize = 16;
 const READS_PER_ROUND: usize = 3;
-/// The pause between two rounds. Google allows an object one write a second.
+/// Pause between rounds. Google allows one write per second to an object.
 const REST: Duration = Duration::from_millis(1_100);
-/// A request has stalled if it takes this much longer than the median.
+/// A request counts as stalled if it takes this much longer than the median.
 const STALL: Duration = Duration::from_secs(1);
-/// A request gets a copy when it has taken this much longer than the median. The copy has helped if it
-/// is answered at least this much before the original.
+/// We send a copy once a request has taken this much longer than the median. The copy counts as
+/// having helped if it beats the original by this margin.
 const MARGIN: Duration = Duration::from_millis(250);
-/// Bounds the cost on a store whose times vary widely.
+/// Caps the cost on a store whose latency varies widely.
 const MAX_COPIES: usize = 200;
-/// With fewer copies of stalled requests, we do not say whether stalls are independent.
+/// The minimum number of stalled requests with a copy needed to judge whether stalls are
+/// independent.
 const MIN_EVIDENCE: usize = 5;
 
-/// Returns a table of the stalls, and the two answers.
+/// Returns a table of the stalls, followed by how often they occur and whether they're independent.
 ///
 /// # Errors
-/// An object cannot be created, or most requests of one kind have failed.
+/// Fails if an object can't be created, or if at least half of the requests of one kind fail.
 pub(crate) async fn measure(prefix: &TestPrefix) -> Result<String> {
     let copies_left = Cell::new(MAX_COPIES);
     let (reads, writes) = (Samples::new("read"), Samples::new("conditional update"));
 
     let work = async |number: usize| -> Result<()> {
-        // The workers take turns, as independent processes would.
+        // Stagger the workers, like independent processes.
         tokio::time::sleep(REST.mul_f64(number as f64 / WORKERS as f64)).await;
         let key = &prefix.key("stalls").join(number.to_string());
         let mut version = prefix.write(key, PutMode::Create).await?;
@@ -53,7 +54,7 @@ pub(crate) async fn measure(prefix: &TestPrefix) -> Result<String> {
                 let read = reads.time(|| read_version(prefix, key), &copies_left).await;
                 version = read.unwrap_or(version);
             }
-            // The copy has the same bytes and the same condition, like one of the library's.
+            // As with the library's hedges, the copy has the same body and precondition.
             let body = format!("{:1024}", random_hex());
             let update = || {
                 let options = PutMode::Update(version.clone()).into();
@@ -75,17 +76,17 @@ async fn read_version(prefix: &TestPrefix, key: &Path) -> object_store::Result<U
     Ok(UpdateVersion { e_tag, version })
 }
 
-/// What has become of one request.
+/// The outcome of one request.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
-    /// Until its answer, its error or its timeout.
+    /// Time until the response, error or timeout.
     took: Duration,
     is_answered: bool,
-    /// Whether its copy was answered clearly sooner. `None` if it had no copy.
+    /// Whether the copy beat the original by `MARGIN`. `None` if no copy was sent.
     was_overtaken: Option<bool>,
 }
 
-/// The requests of one kind.
+/// The samples for one kind of request.
 struct Samples {
     name: &'static str,
     all: RefCell<Vec<Sample>>,
@@ -96,7 +97,8 @@ impl Samples {
         Self { name, all: RefCell::default() }
     }
 
-    /// Sends a request, and a copy if it is slow. Returns the result of the original.
+    /// Sends a request, plus a copy if it's slow, and records a sample. Returns the original's
+    /// result.
     async fn time<T, F: Future<Output = object_store::Result<T>>>(
         &self,
         request: impl Fn() -> F,
@@ -152,7 +154,8 @@ impl Samples {
     }
 }
 
-/// A 412 counts, because one of two equal writes has to get it.
+/// Whether the store answered. A 412 counts, because one of two identical writes is bound to get
+/// it.
 fn is_answer<T>(result: &object_store::Result<T>) -> bool {
     matches!(result, Ok(_) | Err(Error::Precondition { .. }))
 }
@@ -162,7 +165,7 @@ struct Summary {
     sent: usize,
     median: Duration,
     stalled: usize,
-    /// How many of the stalled requests had a copy, and how many of those copies came back sooner.
+    /// How many stalled requests had a copy, and how many of those copies returned first.
     copied: usize,
     overtaken: usize,
 }

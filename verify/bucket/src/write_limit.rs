@@ -1,13 +1,14 @@
-//! How many writes a second one object takes, and whether refused writes count against that.
+//! Measures how many writes per second one object accepts, and whether rejected writes count
+//! against that limit.
 //!
-//! One writer updates one object as a holder does: each write is conditional on the version of the
-//! one before. It doubles its rate from stage to stage, until the store throttles it. To write as
-//! fast as possible would not do, because a store that counts throttled writes would then accept
-//! next to none. Each write waits for the one before, so a distant store may never show its limit.
+//! A single writer updates one object as a holder would, with each write conditional on the
+//! previous version. The writer doubles its rate at each stage until the store throttles it. Simply
+//! writing flat out wouldn't work, because a store that counts throttled writes would then accept
+//! almost none. The writes are sequential, so a distant store may never reveal its limit.
 //!
-//! Then the writer returns to its slowest rate, while rivals send many writes with an outdated
-//! version, as the losers of a race do. These can never succeed. So if the writer is throttled now,
-//! refused writes use up the object's allowance.
+//! The writer then returns to its slowest rate, while *rivals* send many writes with an outdated
+//! version, as the losers of a race would. These writes can never succeed, so if the writer is now
+//! throttled, rejected writes must count against the limit.
 
 use std::time::{Duration, Instant};
 
@@ -20,26 +21,28 @@ use tokio::time::{Interval, MissedTickBehavior};
 
 use crate::prefix::{Result, TestPrefix, in_time};
 
-/// The rates of the stages, in writes a second. The first is just below the limit of Google and R2.
+/// The rate of each stage, in writes per second. The first is just below Google's and R2's limit.
 const RATES: [f64; 7] = [0.8, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0];
-/// A stage lasts for this time, and for at least this many writes.
+/// A stage runs until it has lasted `STAGE` and sent at least `STAGE_WRITES` writes.
 const STAGE: Duration = Duration::from_secs(5);
 const STAGE_WRITES: u32 = 5;
-/// The number of writes beside the rivals.
+/// How many writes the writer sends while the rivals are active.
 const CONTESTED_WRITES: u32 = 12;
-/// The rivals write this many times faster than the first stage that was throttled, but at most
-/// twice as fast as the last stage.
+/// The rivals write at this multiple of the first throttled stage's rate, up to `MAX_RIVALS_RATE`,
+/// which is twice the last of `RATES`.
 const RIVALS_FACTOR: f64 = 8.0;
 const MAX_RIVALS_RATE: f64 = 128.0;
-/// Keeps a slow store from being sent ever more requests at once.
+/// Keeps requests from piling up on a slow store.
 const MAX_RIVALS_IN_FLIGHT: usize = 64;
-/// The time in which a store is to forget the writes of the stages.
+/// Pause after the stages, to let the store's rate limiter recover.
 const REST: Duration = Duration::from_secs(5);
 
-/// Returns a table of the stages, and the two answers.
+/// Returns a table of the stages, followed by the limit and whether rejected writes count against
+/// it.
 ///
 /// # Errors
-/// The object cannot be created, or most writes of a stage have failed for another reason.
+/// Fails if the object can't be created, if most writes in a stage fail for a reason other than
+/// throttling, or if the store accepts an outdated write.
 pub(crate) async fn measure(prefix: &TestPrefix, cloud: Cloud) -> Result<String> {
     let key = prefix.key("write-limit");
     let outdated = prefix.write(&key, PutMode::Create).await?;
@@ -48,7 +51,7 @@ pub(crate) async fn measure(prefix: &TestPrefix, cloud: Cloud) -> Result<String>
     let mut stages = Vec::new();
     for rate in RATES {
         stages.push(writer.run(rate, STAGE_WRITES).await?);
-        // The second throttled stage shows whether more attempts get fewer writes through.
+        // Run a second throttled stage, to show whether more attempts get fewer writes through.
         if stages.iter().filter(|stage| stage.is_throttled()).count() == 2 {
             break;
         }
@@ -83,15 +86,16 @@ pub(crate) async fn measure(prefix: &TestPrefix, cloud: Cloud) -> Result<String>
     Ok(text)
 }
 
-/// What became of the writes at one rate.
+/// The outcomes of the writes sent at one rate.
 #[derive(Debug, Default)]
 struct Stage {
-    /// The intended writes a second.
+    /// The target rate, in writes per second.
     rate: f64,
     time: Duration,
     accepted: u32,
     throttled: u32,
-    /// How many of the throttled writes have met another write, instead of a limit on the rate.
+    /// How many of the `throttled` writes collided with another write, rather than hitting a rate
+    /// limit.
     collided: u32,
     failed: u32,
 }
@@ -101,7 +105,8 @@ impl Stage {
         self.accepted + self.throttled
     }
 
-    /// Whether the store has throttled more than a tenth. A single 503 may have any cause.
+    /// Whether more than a tenth of the writes were throttled. A single 503 doesn't count, since it
+    /// could have any cause.
     fn is_throttled(&self) -> bool {
         self.throttled > 1 && self.throttled * 10 > self.answered()
     }
@@ -153,7 +158,8 @@ impl Writer<'_> {
         Ok(stage)
     }
 
-    /// A failed write may have been applied. If this read fails too, the next write leads here again.
+    /// Rereads the version after a failed write, which may have been applied. If this read fails
+    /// too, the next write's failure triggers another.
     async fn read_version(&mut self) {
         if let Ok(object) = in_time(self.prefix.objects.head(self.key)).await {
             self.version = UpdateVersion { e_tag: object.e_tag, version: object.version };
@@ -161,8 +167,8 @@ impl Writer<'_> {
     }
 }
 
-/// Sends writes with an outdated version, and counts the refused ones. It only returns if the store
-/// accepts one.
+/// Sends writes with an outdated version, counting the rejections in `refused`. Returns only if the
+/// store accepts one.
 async fn send_outdated(
     prefix: &TestPrefix,
     key: &Path,
@@ -187,8 +193,8 @@ async fn send_outdated(
     }
 }
 
-/// Ticks `rate` times a second, first after one period. It does not catch up after a slow write,
-/// because that burst could be throttled.
+/// Returns an interval that ticks `rate` times per second, starting after one period. It doesn't
+/// catch up after a slow write, because the resulting burst could be throttled.
 fn ticks(rate: f64) -> Interval {
     let period = Duration::from_secs_f64(1.0 / rate);
     let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + period, period);
@@ -196,15 +202,16 @@ fn ticks(rate: f64) -> Interval {
     ticks
 }
 
-/// Whether the store has turned a write away because of other writes. `object_store` has the status
-/// only in its text.
+/// Whether the store rejected a write because of other writes. We match on the message, because
+/// that's the only place where `object_store` exposes the status.
 fn is_throttling(error: &Error) -> bool {
     let text = error.to_string();
     let statuses = ["429 Too Many Requests", "503 Service Unavailable"];
     statuses.iter().any(|status| text.contains(status)) || is_collision(error)
 }
 
-/// S3 answers 409 to conditional writes that are in flight together, at any rate.
+/// Whether the error is a 409, which S3 returns for concurrent conditional writes regardless of the
+/// write rate.
 fn is_collision(error: &Error) -> bool {
     error.to_string().contains("409 Conflict")
 }
@@ -222,7 +229,7 @@ fn table(stages: &[Stage]) -> String {
     table
 }
 
-/// The most writes a second that the object has taken before it was throttled.
+/// Returns the highest rate of accepted writes before the first throttled stage.
 fn unthrottled_rate(stages: &[Stage]) -> f64 {
     let unthrottled = stages.iter().take_while(|stage| !stage.is_throttled());
     unthrottled.map(|stage| stage.per_second(stage.accepted)).fold(0.0, f64::max)
@@ -242,24 +249,24 @@ fn describe_limit(stages: &[Stage]) -> String {
 
 fn compare_limit(stages: &[Stage], cloud: Cloud) -> String {
     let limit = 1.0 / cloud.profile().limits.write_interval.as_secs_f64();
-    // A burst can carry a short stage at up to twice the limit.
+    // A burst allowance can let a short stage run at up to twice the limit.
     let takes_more = unthrottled_rate(stages) > 2.0 * limit;
     let takes_fewer = stages.iter().any(|stage| stage.is_throttled() && stage.sent_rate() < limit);
     let verdict = if takes_more || takes_fewer { "**differs**" } else { "fits" };
     format!("That {verdict}: the profile of {cloud:?} has {limit:.0}.")
 }
 
-/// Whether refused writes count. `limit` is the first stage that was throttled.
+/// Decides whether rejected writes count against the limit. `limit` is the first throttled stage.
 fn answer(contested: &Stage, refused_rate: f64, limit: Option<&Stage>) -> &'static str {
     let limited = contested.throttled - contested.collided;
     if limited * 2 >= contested.answered() {
         return "Yes.";
     }
     match limit {
-        // Something has hindered the writer, but it need not have been the limit.
+        // The writer had trouble, but not necessarily because of the limit.
         _ if contested.is_throttled() || contested.failed > 1 => "Unclear.",
         None => "Unknown, because no limit was reached.",
-        // Rivals that stay within the limit prove nothing.
+        // The result proves nothing if the rivals stayed within the limit.
         Some(limit) if refused_rate < limit.sent_rate() => "Unknown: the rivals were too slow.",
         Some(_) => "No.",
     }

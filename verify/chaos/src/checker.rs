@@ -1,13 +1,13 @@
-//! The server that workers report to. It accepts work by its fencing token, like a service that a lock
-//! protects.
+//! The server that workers report to. Like a service protected by a lock, it accepts or refuses
+//! work based on the fencing token.
 //!
-//! A worker sends one question a line, and gets `accepted` or `refused`:
+//! A worker sends one request per line, and gets `accepted` or `refused` in reply:
 //!
-//! - `enter STORE SECTION USER TOKEN PID STARTED`, then the token of a second lock if there is one
+//! - `enter STORE SECTION USER TOKEN PID STARTED`, followed by the second lock's token, if any
 //! - `work`
 //! - `leave`
 //!
-//! A worker whose connection ends has left.
+//! Closing the connection also counts as leaving.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};
@@ -20,7 +20,7 @@ use crate::clock;
 use crate::section::{Section, Verdict};
 use crate::store_run::{Entry, StoreRun};
 
-/// The largest number of connections. There are never as many workers.
+/// Maximum number of open connections. There are never this many workers.
 const MAX_CONNECTIONS: usize = 500;
 
 #[derive(Debug)]
@@ -30,7 +30,7 @@ struct Shared {
     connections: Mutex<BTreeMap<u64, TcpStream>>,
 }
 
-/// Dropping it ends the server.
+/// A handle to the running server. Dropping it stops the server.
 #[derive(Debug)]
 pub(crate) struct Checker {
     address: SocketAddr,
@@ -39,7 +39,7 @@ pub(crate) struct Checker {
 }
 
 impl Checker {
-    /// Listens on a free loopback port.
+    /// Starts the server on a free loopback port.
     pub(crate) fn start(stores: Vec<Arc<StoreRun>>) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let address = listener.local_addr()?;
@@ -66,7 +66,7 @@ impl Drop for Checker {
         for connection in self.shared.connections().values() {
             let _ = connection.shutdown(Shutdown::Both);
         }
-        // This connection wakes the listener.
+        // Connect once to unblock `accept`.
         drop(TcpStream::connect(self.address));
         if let Some(accepting) = self.accepting.take() {
             let _ = accepting.join();
@@ -102,7 +102,7 @@ fn accept(listener: &TcpListener, shared: &Arc<Shared>) {
     });
 }
 
-/// A worker that has entered.
+/// A worker that has entered a section.
 #[derive(Clone, Copy)]
 struct Worker<'a> {
     store: &'a StoreRun,
@@ -112,7 +112,7 @@ struct Worker<'a> {
 }
 
 impl<'a> Worker<'a> {
-    /// The section, if the worker is still inside.
+    /// Locks and returns the worker's section, if the worker is still inside it.
     fn section(&self) -> Option<MutexGuard<'a, Section>> {
         self.store.inside(self.section, self.user, self.token)
     }
@@ -123,7 +123,7 @@ fn serve(stream: TcpStream, stores: &[Arc<StoreRun>]) {
     let mut reader = BufReader::new(stream);
     let mut worker = None;
     let mut line = String::new();
-    // An error ends the connection too.
+    // Treat a read error like a closed connection.
     while reader.read_line(&mut line).is_ok_and(|read| read > 0) {
         let Some(verdict) = judge(line.trim_end(), &mut worker, stores) else { break };
         line.clear();
@@ -142,7 +142,7 @@ fn serve(stream: TcpStream, stores: &[Arc<StoreRun>]) {
     }
 }
 
-/// `None` for an invalid question.
+/// Handles one request line. Returns `None` if the request is invalid.
 fn judge<'a>(
     line: &str,
     worker: &mut Option<Worker<'a>>,

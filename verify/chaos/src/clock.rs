@@ -1,4 +1,4 @@
-//! Real time, which the processes under test use.
+//! Real time, as used by the processes under test.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -7,14 +7,14 @@ pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// Microseconds since 1970. The first token of a new record has this unit too.
+/// Returns microseconds since 1970, which is also the unit of a new record's first token.
 #[allow(clippy::disallowed_methods, reason = "real processes, real time")]
 pub(crate) fn wall_micros() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Waits until `is` returns true. Returns false after `patience`.
+/// Polls until `is` returns true. Returns false if `patience` elapses first.
 pub(crate) fn wait_until(patience: Duration, mut is: impl FnMut() -> bool) -> bool {
     let end = now() + patience;
     loop {

@@ -1,4 +1,5 @@
-//! Builds the command under test from this workspace, with clocks that can be wrong.
+//! Builds the CLI under test from this workspace, with the `test-clock` feature so that we can skew
+//! its clocks.
 
 use std::fs;
 use std::io;
@@ -9,23 +10,25 @@ use serde_json::Value;
 
 use crate::process_tracker::ProcessTracker;
 
-/// Builds the command and copies it to `directory`, where no other build replaces it.
+/// Builds the CLI and copies it to `directory`, where other builds can't overwrite it. Returns the
+/// copy's path.
 ///
 /// # Errors
-/// When the build fails.
+/// Fails if the build fails.
 pub(crate) fn build(processes: &ProcessTracker, directory: &Path) -> io::Result<PathBuf> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
-    // The workspace and one small test select the features of `./test`, so that its build is reused.
+    // Building the workspace and one small test enables the same features as `./test`, so its build
+    // artefacts are reused.
     command.args(["build", "--workspace", "--features", "leaselock-cli/test-clock"]);
     command.args(["--bin", "leaselock", "--test", "allocation"]);
     command.args(["--message-format", "json-render-diagnostics"]);
     command.current_dir(env!("CARGO_MANIFEST_DIR"));
     command.stdin(Stdio::null()).stdout(Stdio::piped());
 
-    // The cargo that started us has described our package in these variables, and the build script
-    // of ring 0.17.14 asks to run again when they change. If we passed them on, ring and all that
-    // depends on it would be rebuilt now, and once more by the next build without them.
+    // Remove the package variables that the parent cargo set for us. The build script of ring
+    // 0.17.14 reruns whenever they change, so passing them on would rebuild ring and all its
+    // dependants now, and again in the next build that doesn't set them.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {

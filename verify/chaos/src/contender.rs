@@ -1,4 +1,4 @@
-//! Contenders: each runs the command again and again for the current lock.
+//! Contenders: threads that run the CLI repeatedly, each time for the current kind of lock.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,68 +21,69 @@ use crate::section::RunFacts;
 use crate::store_run::StoreRun;
 use crate::worker::{NO_CHECKER, REFUSED};
 
-/// A part of the lock that is switched off. The checker must detect it.
+/// A part of the lock that we deliberately break. The checker must detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Mutant {
-    /// Workers run without the lock, with rising tokens.
+    /// Workers run without the lock, using made-up increasing tokens.
     NoLock,
-    /// No process ends a worker after its lease (`--on-lost warn`).
+    /// Nothing stops a worker when its lease is lost (`--on-lost warn`).
     NoWatchdog,
-    /// The rates of clocks differ by more than leases allow.
+    /// Clock rates differ by more than leases tolerate.
     Clocks,
 }
 
-/// One store with everything that its contenders share.
+/// One store, and the state that its contenders share.
 #[derive(Debug)]
 pub(crate) struct StoreSetup<'a> {
     pub(crate) store: &'a StoreRun,
-    /// The number of the store for the checker.
+    /// The index that identifies this store to the checker.
     pub(crate) number: usize,
     pub(crate) url: String,
-    /// `None` for a directory, and for a real bucket.
+    /// `None` for a directory store or a real bucket.
     pub(crate) network: Option<Network>,
     pub(crate) processes: &'a ProcessTracker,
-    /// The path of the command.
+    /// Path of the CLI binary.
     pub(crate) command: &'a Path,
     pub(crate) checker: SocketAddr,
-    /// The directory for files and logs of the commands.
+    /// The working directory of the CLI processes, which also holds their logs.
     pub(crate) directory: PathBuf,
     pub(crate) mutant: Option<Mutant>,
     pub(crate) over: &'a AtomicBool,
     pub(crate) begun: Instant,
-    /// The time until the next kinds of locks are in use.
+    /// The length of a turn, after which contenders move on to the next kinds of lock.
     pub(crate) turn: Duration,
 }
 
-/// The number of logs to keep. They help to find the cause of a violation.
+/// How many recent logs to keep for debugging violations.
 const LOGS: usize = 200;
-/// The watchdog ends a worker without a wrapper within this time.
+/// How long the watchdog may take to stop a worker whose wrapper has exited.
 const WORKER_PATIENCE: Duration = Duration::from_secs(20);
-/// Exit codes of `leaselock run` after the loss of its lease.
+/// Exit codes of `leaselock run` after it loses its lease.
 const LOST: [i32; 2] = [120, 121];
-/// Its exit code after a long outage of the store.
+/// Exit code of `leaselock run` after a long store outage.
 const UNAVAILABLE: i32 = 69;
-/// The exit code of `leaselock elect` when its watchdog ends during another campaign.
+/// Exit code of `leaselock elect` if its watchdog dies while it's campaigning again.
 const UNWATCHED: i32 = 70;
-/// The next token for a worker without a lock.
+/// The next made-up token for `Mutant::NoLock`.
 static INVENTED: AtomicU64 = AtomicU64::new(1);
 
-/// The random choices for one run.
+/// The randomly chosen parameters of one run.
 #[derive(Clone, Debug)]
 struct Plan {
     ttl: Duration,
     hold: Duration,
     permits: u32,
-    /// Whether the run holds a second lock too.
+    /// Whether the run also holds a second lock.
     second: bool,
     stubborn: bool,
-    /// The offset of the clock in ms, and the error of its rate in millionths.
+    /// The clock's offset in ms, and its rate error in parts per million.
     clock: (i64, i32),
 }
 
 impl Plan {
     fn draw(kind: LockKind, backend: Backend, rng: &mut Rng) -> Self {
-        // A real bucket is far away, and its objects may take only one write a second.
+        // Use longer TTLs on a real bucket, which is far away and may allow only one write per
+        // second to an object.
         let shortest_ttl = if backend == Backend::Bucket { 6 } else { 2 };
         let ttl = Duration::from_secs(shortest_ttl + [0, 0, 0, 1, 1, 3][rng.usize(..6)]);
         let hold = match rng.u8(..10) {
@@ -93,7 +94,8 @@ impl Plan {
         let hour = 3_600_000;
         let slight = rng.i64(-5_000..5_000);
         let offsets: &[i64] = match backend {
-            // Temporary credentials would seem to have expired on a clock that is hours ahead.
+            // Keep the offset small. Temporary credentials would look expired to a clock that's
+            // hours ahead.
             Backend::Bucket => &[0, slight],
             _ => &[0, 0, hour, -hour, 24 * hour, -24 * hour, slight],
         };
@@ -106,13 +108,14 @@ impl Plan {
 }
 
 impl StoreSetup<'_> {
-    /// The current kind of lock in this slot. Stores use the kinds at different times.
+    /// Returns the kind of lock currently in `slot`. Each store is offset in the rotation, so
+    /// stores use a given kind at different times.
     fn kind(&self, slot: usize) -> LockKind {
         let turn = self.begun.elapsed().div_duration_f64(self.turn) as usize;
         LockKind::in_turn(turn + self.number, slot)
     }
 
-    /// Runs the command until the end of the test.
+    /// Runs the CLI repeatedly until the test ends.
     pub(crate) fn contend(&self, slot: usize, seed: u64) {
         let mut rng = Rng::with_seed(seed);
         while !self.over.load(Ordering::SeqCst) {
@@ -120,7 +123,7 @@ impl StoreSetup<'_> {
             let mut plan = Plan::draw(kind, self.store.backend, &mut rng);
             let user = self.store.request(kind.section(), plan.permits);
             if self.mutant.is_some() {
-                // The next worker must find this one inside.
+                // Hold long enough for the next worker to find this one still inside.
                 plan.hold = plan.ttl * 3;
             }
             match self.run(kind, user, &plan) {
@@ -134,7 +137,7 @@ impl StoreSetup<'_> {
         }
     }
 
-    /// Runs the command once. Returns false if its work was done before.
+    /// Runs the CLI once. Returns false if the work had already been done.
     fn run(&self, kind: LockKind, user: usize, plan: &Plan) -> io::Result<bool> {
         let (section, tally) = (kind.section(), &self.store.tally);
         let log = self.log(user);
@@ -153,7 +156,7 @@ impl StoreSetup<'_> {
         let start = || self.processes.start(&mut command);
         let child = self.store.start(user, section, plan.ttl, start)?;
         let status = self.processes.wait(child)?.status;
-        // After very many later runs, the log may be deleted: see below.
+        // The log may be gone if `LOGS` later runs have started since (see below).
         let text = fs::read_to_string(&log).unwrap_or_default();
         if !self.over.load(Ordering::SeqCst) && !self.is_explained(kind, user, status) {
             let lines: Vec<_> = text.lines().collect();
@@ -167,7 +170,7 @@ impl StoreSetup<'_> {
         }
         let worked = !status.success() || self.store.section(section).wrapper_succeeded(user);
         if let Some(old) = user.checked_sub(LOGS) {
-            // The log of a run that has not ended is not counted then.
+            // If that run is still going, the events in its log won't be counted.
             let _ = fs::remove_file(self.log(old));
         }
         Ok(worked)
@@ -177,7 +180,7 @@ impl StoreSetup<'_> {
         self.directory.join(format!("{user}.log"))
     }
 
-    /// The command up to the path of its worker.
+    /// Builds the wrapper's command line, up to and including the worker's path.
     fn wrapper(&self, kind: LockKind, user: usize, plan: &Plan) -> io::Result<Command> {
         let mut command = Command::new(self.command);
         for (name, _) in std::env::vars_os() {
@@ -197,7 +200,8 @@ impl StoreSetup<'_> {
         command.env("TMPDIR", &self.directory);
         command.env("LEASELOCK_STORE", &self.url).env("LEASELOCK_CONFIG", "");
         command.args([kind.subcommand(), "--quiet", "--json"]);
-        // `./test bucket` has left the result of the check in the bucket, and some servers need it.
+        // Keep the store check on a real bucket. `./test bucket` has already stored its result
+        // there, and some servers need that result.
         if self.store.backend != Backend::Bucket {
             command.arg("--no-check");
         }
@@ -228,13 +232,13 @@ impl StoreSetup<'_> {
         arguments
     }
 
-    /// Whether the faults of the test explain this exit status.
+    /// Whether this exit status is expected, given the injected faults.
     fn is_explained(&self, kind: LockKind, user: usize, status: ExitStatus) -> bool {
         match (status.code(), status.signal()) {
             (Some(0), _) => true,
             (Some(code), _) if code == i32::from(REFUSED) => true,
-            // A fault hit the run or the network. In a directory, a process that froze during a write may
-            // have blocked all others.
+            // A fault hit this run or the network. Or, in a directory store, a process that was
+            // frozen mid-write may have blocked all the others.
             (Some(code), _) if LOST.contains(&code) => true,
             (Some(UNAVAILABLE), _) => self.store.backend.is_http() || kind.retention().is_some(),
             (Some(UNWATCHED), _) => kind == LockKind::Election && self.store.was_disturbed(user),

@@ -1,4 +1,5 @@
-//! Chooses the next fault on one store, by its seed and by the runs that can be hit.
+//! The director, which schedules the faults on one store based on its seed and the available
+//! targets.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -14,40 +15,42 @@ use crate::emulators::{Emulators, keeps_records};
 use crate::network_faults::{Network, NetworkFault};
 use crate::store_run::{ProcessFault, Target};
 
-/// The pause between two checks for due faults.
+/// How often to check whether a fault is due.
 const TICK: Duration = Duration::from_millis(20);
-/// The time to find a target. Another fault is tried after that.
+/// How long to look for a target before trying a different fault.
 const SEARCH: Duration = Duration::from_secs(2);
-/// The time between two cuts of all connections, for [`NetworkFault::Cuts`].
+/// How often [`NetworkFault::Cuts`] cuts all connections.
 const CUTS: Duration = Duration::from_millis(150);
-/// The longest freeze while there is no successor: a number of TTLs, and time for polls and restarts.
+/// The longest freeze if no successor enters: this many TTLs, plus an allowance for polls and
+/// restarts.
 const FROZEN: (u32, Duration) = (2, Duration::from_secs(6));
 
 #[derive(Debug)]
 pub(crate) struct Director<'a> {
     pub(crate) setup: &'a StoreSetup<'a>,
     pub(crate) emulators: &'a Emulators<'a>,
-    /// The faults of processes. Each happens once before one is repeated.
+    /// The process faults to inject. Each is used once before any is repeated.
     pub(crate) faults: &'static [ProcessFault],
-    /// The average time between two restarts of the emulator.
+    /// The mean time between emulator restarts.
     pub(crate) restarts: Duration,
 }
 
-/// A frozen run. It resumes when it has a successor, between two times.
+/// A frozen run. It resumes once it has a successor, but not before `earliest` or after `latest`.
 #[derive(Debug)]
 struct Frozen {
     user: usize,
-    /// Whether the worker works before its guards resume. The checker must refuse this late work.
+    /// Whether the worker resumes before its wrapper and watchdog. The checker must refuse the
+    /// resulting late work.
     worker_first: bool,
     earliest: Instant,
     latest: Instant,
 }
 
-/// The next time of each action.
+/// When each action is next due.
 #[derive(Debug)]
 struct Due {
     process_fault: Instant,
-    /// The end of the search for a target.
+    /// The deadline for finding a target for the current process fault.
     search: Instant,
     network_fault: Instant,
     cut: Instant,
@@ -55,7 +58,7 @@ struct Due {
 }
 
 impl<'a> Director<'a> {
-    /// Injects faults until the end of the test, and then undoes them.
+    /// Injects faults until the test ends, then lifts those still in effect.
     pub(crate) fn direct<'scope>(&'scope self, scope: &'scope Scope<'scope, 'a>, seed: u64)
     where
         'a: 'scope,
@@ -91,7 +94,7 @@ impl<'a> Director<'a> {
             }
             if let Some(network) = &self.setup.network {
                 let is_restarting = restarting.as_ref().is_some_and(|thread| !thread.is_finished());
-                // Network faults and restarts do not overlap, so that each has its own effect.
+                // Keep network faults and restarts apart, so that neither masks the other.
                 if is_restarting {
                     due.network_fault = due.network_fault.max(now + Duration::from_secs(1));
                 }
@@ -123,7 +126,8 @@ impl<'a> Director<'a> {
         }
     }
 
-    /// Returns the time until the next fault. `None` when the fault found no target.
+    /// Tries to inject `fault`. Returns the delay until the next fault, or `None` if there was no
+    /// target.
     fn inject(
         &self,
         fault: ProcessFault,
@@ -131,7 +135,7 @@ impl<'a> Director<'a> {
         frozen: &mut Vec<Frozen>,
     ) -> Option<Duration> {
         let store = self.setup.store;
-        // These two faults can hit waiters as well, unless one of them is the only fault of the test.
+        // These two faults can also hit waiters, unless the test uses only one kind of fault.
         let any_run = matches!(fault, ProcessFault::KillWrapper | ProcessFault::FreezeWrapper)
             && self.faults.len() > 1;
         let holding = !any_run || rng.u8(..4) > 0;
@@ -143,7 +147,8 @@ impl<'a> Director<'a> {
         if fault.is_freeze() {
             frozen.push(freeze(fault, target, rng));
         }
-        // Leases on a real bucket are about three times as long. At the usual pace, no run would finish.
+        // Leases on a real bucket are about three times as long, so at the usual pace no run would
+        // finish.
         let slowdown = if store.backend == Backend::Bucket { 3 } else { 1 };
         Some(Duration::from_millis(rng.u64(400..1_200)) * slowdown)
     }
@@ -177,16 +182,16 @@ fn freeze(fault: ProcessFault, target: Target, rng: &mut Rng) -> Frozen {
     let now = clock::now();
     let exactly = |ttls: f64| (now + target.ttl.mul_f64(ttls), now + target.ttl.mul_f64(ttls));
     let (earliest, latest) = match fault {
-        // Longer than the TTL, with or without a successor.
+        // Freeze for longer than the TTL, whether or not a successor enters.
         ProcessFault::FreezeWrapper => exactly(1.1 + 0.5 * rng.f64()),
-        // The wrapper renews, so there is no successor.
+        // The wrapper keeps renewing, so there's no successor to wait for.
         ProcessFault::FreezeWorker => exactly(0.2 + rng.f64()),
         _ => (now + target.ttl, now + target.ttl * FROZEN.0 + FROZEN.1),
     };
     Frozen { user: target.user, worker_first: rng.u8(..5) > 0, earliest, latest }
 }
 
-/// Fills an empty queue with all values in random order.
+/// If `queue` is empty, refills it with `all` in random order.
 fn refill<T: Copy>(queue: &mut VecDeque<T>, all: &[T], rng: &mut Rng) {
     if queue.is_empty() {
         queue.extend(all);

@@ -1,4 +1,4 @@
-//! Private emulators, so that a kill disturbs no other test.
+//! Runs private emulator instances, so that killing one doesn't affect other tests.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,20 +9,20 @@ use leaselock_test_support::emulators::Backend;
 
 use crate::process_tracker::ProcessTracker;
 
-/// Whether we start this store ourselves, and put a proxy in front of it.
+/// Whether we start this store ourselves and put a proxy in front of it.
 pub(crate) fn is_emulated(backend: &Backend) -> bool {
     backend.is_http() && *backend != Backend::Bucket
 }
 
-/// Whether a store keeps its records when it is killed.
+/// Whether the store keeps its records when it's killed.
 ///
-/// Azurite writes its files up to 5 s late. A restart from these files would restore old records, which no
-/// real store does. Azurite therefore runs in memory and restarts empty.
+/// Azurite flushes its files up to 5 s late, so restarting from them would bring back old records,
+/// which no real store does. We therefore run Azurite in memory, and it restarts empty.
 pub(crate) fn keeps_records(backend: Backend) -> bool {
     backend != Backend::Azurite
 }
 
-/// The emulators. Dropping it stops them.
+/// The running emulators. They're stopped when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Emulators<'a> {
     processes: &'a ProcessTracker,
@@ -32,10 +32,10 @@ pub(crate) struct Emulators<'a> {
 }
 
 impl<'a> Emulators<'a> {
-    /// Starts the emulators, with their files in `directory`.
+    /// Starts the emulators, keeping their files in `directory`.
     ///
     /// # Errors
-    /// When one does not start.
+    /// Fails if an emulator doesn't start.
     pub(crate) fn start(
         processes: &'a ProcessTracker,
         directory: &Path,
@@ -62,17 +62,19 @@ impl<'a> Emulators<'a> {
         Ok(this)
     }
 
+    /// Returns the emulator's URL.
+    ///
     /// # Errors
-    /// When the emulator was not started.
+    /// Fails if the emulator wasn't started.
     pub(crate) fn url(&self, backend: Backend) -> io::Result<&str> {
         let url = self.urls.get(backend.name());
         url.map(String::as_str).ok_or_else(|| io::Error::other(format!("{backend} is not up")))
     }
 
-    /// Kills an emulator and starts it again after a pause.
+    /// Kills an emulator and restarts it after `seconds`.
     ///
     /// # Errors
-    /// When it does not start.
+    /// Fails if the emulator doesn't start.
     pub(crate) fn restart(&self, backend: Backend, seconds: f64) -> io::Result<()> {
         self.script("restart.sh", ["--after", &format!("{seconds:.1}"), backend.name()]).map(drop)
     }
@@ -99,7 +101,7 @@ impl<'a> Emulators<'a> {
     /// Stops the emulators.
     ///
     /// # Errors
-    /// When one does not end.
+    /// Fails if an emulator doesn't exit.
     pub(crate) fn stop(&mut self) -> io::Result<()> {
         match std::mem::take(&mut self.running) {
             true => self.script("down.sh", []).map(drop),

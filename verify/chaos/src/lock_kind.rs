@@ -1,4 +1,8 @@
-//! The kinds of locks that workers contend for. Each has its own section on each store.
+//! The kinds of lock that workers contend for. Each kind has its own critical section on each
+//! store.
+//!
+//! A store uses only two kinds at a time. The test is divided into *turns*, and moves on to the
+//! next pair in `ROTATION` after each.
 
 use std::time::Duration;
 
@@ -8,22 +12,22 @@ use fastrand::Rng;
 pub(crate) enum LockKind {
     #[default]
     Lock,
-    /// Work that runs once, with a result that is kept for [`RETENTION`].
+    /// Work that runs once, and whose result is kept for [`RETENTION`].
     Once,
-    /// A lock whose waiters queue at once.
+    /// A lock whose waiters join the queue immediately.
     Fair,
     RwLock,
     Semaphore,
-    /// An election. A process that loses its leadership campaigns again.
+    /// An election. A process that loses leadership campaigns again.
     Election,
-    /// Two locks at once. Some runs hold only the first one.
+    /// Two locks held together. Some runs hold only the first.
     TwoLocks,
 }
 
 const RETENTION: Duration = Duration::from_secs(2);
-/// The permits of the semaphore.
+/// The semaphore's total number of permits.
 const LIMIT: u32 = 2;
-/// The kinds that are in use on a store at the same time, turn by turn. The plain lock has two turns.
+/// The kinds that a store uses together in each turn. The plain lock appears in two turns.
 const ROTATION: [[LockKind; 2]; 4] = [
     [LockKind::Lock, LockKind::Once],
     [LockKind::Fair, LockKind::RwLock],
@@ -41,17 +45,18 @@ impl LockKind {
         Self::Election,
         Self::TwoLocks,
     ];
-    /// The number of kinds that are in use at the same time.
+    /// How many kinds are in use at the same time.
     pub(crate) const AT_ONCE: usize = ROTATION[0].len();
-    /// The number of turns after which each kind was in use.
+    /// How many turns it takes to use every kind.
     pub(crate) const TURNS: u32 = ROTATION.len() as u32;
 
-    /// One of the kinds of this turn. `slot` is less than [`AT_ONCE`](Self::AT_ONCE).
+    /// Returns the kind that `slot` uses in `turn`. `slot` must be less than
+    /// [`AT_ONCE`](Self::AT_ONCE).
     pub(crate) fn in_turn(turn: usize, slot: usize) -> Self {
         ROTATION[turn % ROTATION.len()][slot]
     }
 
-    /// The number of its section.
+    /// Returns the index of this kind's section.
     pub(crate) fn section(self) -> usize {
         Self::ALL.iter().position(|kind| *kind == self).unwrap_or_default()
     }
@@ -72,7 +77,7 @@ impl LockKind {
         (self == Self::Once).then_some(RETENTION)
     }
 
-    /// The number of permits. An exclusive holder has all of them.
+    /// Returns the total number of permits. An exclusive holder takes all of them.
     pub(crate) fn limit(self) -> u32 {
         match self {
             Self::RwLock => u32::MAX,
@@ -81,7 +86,7 @@ impl LockKind {
         }
     }
 
-    /// The permits of a new run: sometimes all, otherwise one.
+    /// Chooses how many permits a new run asks for: sometimes all, otherwise one.
     pub(crate) fn draw_permits(self, rng: &mut Rng) -> u32 {
         match self {
             Self::RwLock if rng.u8(..10) < 4 => self.limit(),
@@ -90,8 +95,8 @@ impl LockKind {
         }
     }
 
-    /// The number of records that a waiter sees expire, one after the other: the lock's record and
-    /// its holder's ticket, or those of two locks.
+    /// Returns how many objects a waiter may have to watch expire in sequence: the lock's record
+    /// and then the holder's ticket, or the records of two locks.
     pub(crate) fn expiring_records(self) -> u32 {
         match self {
             Self::Once | Self::Election => 1,
@@ -99,22 +104,23 @@ impl LockKind {
         }
     }
 
-    /// Whether a new run holds a second lock, which no run holds alone.
+    /// Chooses whether a new run also holds the second lock. No run holds that lock on its own.
     pub(crate) fn draw_second(self, rng: &mut Rng) -> bool {
         self == Self::TwoLocks && rng.u8(..10) < 6
     }
 
-    /// The subcommand of `leaselock`.
+    /// Returns the `leaselock` subcommand for this kind.
     pub(crate) fn subcommand(self) -> &'static str {
         if self == Self::Election { "elect" } else { "run" }
     }
 
-    /// The arguments that name the lock, for a run with these permits and perhaps a second lock.
+    /// Returns the CLI arguments that select the lock, the permits and, if `second` is set, the
+    /// second lock.
     pub(crate) fn arguments(self, permits: u32, second: bool) -> Vec<String> {
         let name = format!("chaos/{}", self.name());
         match self {
             Self::Lock | Self::Election => vec![name],
-            // The command takes the second lock first, and holds it while it waits for the other.
+            // The CLI acquires the second lock (`/1`) first, and holds it while waiting for `/2`.
             Self::TwoLocks if second => vec![format!("{name}/2"), format!("{name}/1")],
             Self::TwoLocks => vec![format!("{name}/2")],
             Self::Once => {

@@ -1,20 +1,20 @@
-//! The events in the output of one command: its log at level `debug`, and the JSON object at its end.
+//! Counts the events in one CLI process's output: its `debug` log and the final JSON object.
 
 use serde_json::Value;
 
-/// The events in the standard error of one command.
+/// The events found in one CLI process's stderr.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CommandLog {
     pub(crate) acquired: u64,
     pub(crate) takeovers: u64,
     pub(crate) losses: u64,
-    /// Losses because the store had lost the record.
+    /// Leases that were lost because the store had lost the record.
     pub(crate) records_deleted: u64,
-    /// Writes that ended without a clear response.
+    /// Writes that got no conclusive response.
     pub(crate) ambiguous: u64,
-    /// The ambiguous writes before the last acquisition.
+    /// The value of `ambiguous` at the most recent acquisition.
     settled: u64,
-    /// Whether the command ran its worker to the end and released the lock.
+    /// Whether the CLI ran its worker to completion and released the lock.
     pub(crate) completed: bool,
 }
 
@@ -40,8 +40,8 @@ impl CommandLog {
         log
     }
 
-    /// The ambiguous writes whose outcome the command found out: it acquired or released the lock
-    /// later.
+    /// Returns how many ambiguous writes the CLI resolved, as shown by a later acquisition or
+    /// release.
     pub(crate) fn resolved(&self) -> u64 {
         if self.completed { self.ambiguous } else { self.settled }
     }

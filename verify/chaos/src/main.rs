@@ -1,14 +1,17 @@
-//! Kills, freezes and cuts off real processes on real stores.
+//! Chaos testing: kills, freezes and cuts off real processes on real stores.
 //!
-//! Many `leaselock run` contend for a few locks on each store. Meanwhile this program kills and freezes
-//! wrappers, watchdogs and workers, sets clocks wrong, disturbs the network, and restarts the emulators.
-//! The workers report to a checker that accepts work by its fencing token and detects overlaps: see
-//! [`section`]. Meanwhile, [pruners](pruner) delete the records that are not in use.
+//! On each store, many `leaselock run` processes contend for a few locks. Each *run* consists of a
+//! *wrapper* (the CLI process), its watchdog, and a *worker* (its child). This program kills and
+//! freezes all three, skews their clocks, disrupts the network and restarts the emulators.
+//! Meanwhile, [pruners](pruner) delete the records that aren't in use.
+//!
+//! Workers report to a checker, which accepts or refuses work based on its fencing token and
+//! detects overlaps. See [`section`] for the rules.
 //!
 //! Usage: `cargo run -p leaselock-chaos -- --seconds 60`, or `--minutes 30 --store gcs`.
 //!
-//! `./test bucket` runs it with `--store bucket`. A real bucket cannot be restarted, and no proxy of ours
-//! can read its encrypted connections, so only the processes get faults there.
+//! `./test bucket` runs this with `--store bucket`. That mode injects only process faults, because
+//! we can't restart a real bucket, and our proxy can't read its encrypted connections.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -53,20 +56,20 @@ mod store_run;
 mod tally;
 mod worker;
 
-/// The contenders for each lock.
+/// Number of contenders per lock.
 const CONTENDERS: usize = 3;
-/// The longest time until the next kinds of locks are in use.
+/// Maximum length of a turn, after which contenders move on to the next kinds of lock.
 const TURN: Duration = Duration::from_secs(20);
-/// The exit code that a shell reports for a process that ^C ended.
+/// The exit code that a shell reports for a process killed by Ctrl-C.
 const INTERRUPTED: u8 = 130;
-/// The number of violations to print for each store.
+/// Maximum number of violations to print per store.
 const PRINTED: usize = 20;
-/// The time for commands to end after TERM. After that they are killed.
+/// How long runs get to exit after SIGTERM before we kill them.
 const TERM_PATIENCE: Duration = Duration::from_secs(15);
-/// The time for commands to end after KILL.
+/// How long runs get to exit after SIGKILL.
 const KILL_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Kills, freezes and cuts off real processes on real stores, and checks that no two hold a lock.
+/// Kills, freezes and cuts off real processes on real stores, and checks mutual exclusion.
 #[derive(Debug, Parser)]
 #[command(name = "leaselock-chaos", max_term_width = 100, args_conflicts_with_subcommands = true)]
 struct Chaos {
@@ -78,20 +81,20 @@ struct Chaos {
     #[arg(long, conflicts_with = "seconds")]
     minutes: Option<u64>,
 
-    /// Only use this store: file, ministack, minio, azurite, gcs, or bucket for the URL in
+    /// Use only this store: file, ministack, minio, azurite, gcs, or bucket for the URL in
     /// LEASELOCK_TEST_BUCKET (repeatable) [default: all but bucket]
     #[arg(long, value_name = "NAME", value_parser = parse_store)]
     store: Vec<Backend>,
 
-    /// The command to test, built with the feature test-clock [default: build it]
+    /// The leaselock binary to test, built with the test-clock feature [default: build it]
     #[arg(long, value_name = "PATH")]
     command: Option<PathBuf>,
 
-    /// Chooses the faults
+    /// Seed for choosing the faults
     #[arg(long, default_value_t = 1)]
     seed: u64,
 
-    /// Switch off a part of the lock. The run must detect it, and ends then with exit code 1
+    /// Break a part of the lock. The test must detect this, and then exits with 1
     #[arg(long, value_enum)]
     mutant: Option<Mutant>,
 
@@ -101,7 +104,7 @@ struct Chaos {
 
 #[derive(Debug, clap::Subcommand)]
 enum Role {
-    /// The command that runs while it holds the lock.
+    /// Acts as the child that the CLI runs while holding the lock.
     #[command(hide = true)]
     Worker(WorkerProcess),
     /// Prunes a store once.
@@ -116,7 +119,7 @@ fn parse_store(name: &str) -> Result<Backend, String> {
         .ok_or_else(|| "file, ministack, minio, azurite, gcs or bucket".to_owned())
 }
 
-/// The stores that several processes can share.
+/// Returns the stores that several processes can share.
 fn stores() -> impl Iterator<Item = Backend> {
     Backend::ALL.into_iter().filter(|backend| *backend != Backend::Memory)
 }
@@ -161,7 +164,7 @@ impl Chaos {
             backends.iter().map(|backend| Arc::new(StoreRun::new(*backend))).collect();
         let checker = Checker::start(stores.clone())?;
 
-        // Even a short run uses every kind of lock.
+        // Shorten the turns if necessary, so that even a short test uses every kind of lock.
         let (begun, turn) = (clock::now(), TURN.min(time / LockKind::TURNS));
         let mut setups = Vec::new();
         for (number, store) in stores.iter().enumerate() {
@@ -200,7 +203,8 @@ impl Chaos {
         Duration::from_secs(self.minutes.map_or(self.seconds, |minutes| minutes * 60))
     }
 
-    /// The network and the URL of a store.
+    /// Returns the store's fault-injecting network, if it has one, and the URL that clients should
+    /// use.
     fn connect(
         &self,
         store: &Arc<StoreRun>,
@@ -227,7 +231,8 @@ impl Chaos {
         draw(draw(self.seed, store), role)
     }
 
-    /// Runs all contenders and directors, then ends them. Returns whether all commands ended after TERM.
+    /// Runs all contenders and directors, then stops them. Returns whether every run exited after
+    /// SIGTERM.
     fn contend(
         &self,
         setups: &[StoreSetup<'_>],
@@ -240,10 +245,10 @@ impl Chaos {
             emulators,
             faults: match self.mutant {
                 None => &ProcessFault::ALL,
-                // The only fault that the mutated parts protect from.
+                // This is the only fault that the mutated parts protect against.
                 Some(_) => &[ProcessFault::FreezeWrapper],
             },
-            // Even a short run has a restart, and a long one has few.
+            // Even a short test gets one restart, and a long test gets only a few.
             restarts: (time * 2 / 3).min(Duration::from_secs(60)),
         };
         let directors: Vec<_> = setups.iter().map(director).collect();
@@ -256,7 +261,7 @@ impl Chaos {
                         scope.spawn(move || setup.contend(slot, seed));
                     }
                 }
-                // The leases on a real bucket are longer, and so are the freezes. They would exceed the
+                // Don't prune a real bucket. Its leases are longer, so freezes would outlast the
                 // age at which pruners delete a record.
                 if self.mutant.is_none() && setup.store.backend != Backend::Bucket {
                     for number in 0..pruner::AT_ONCE {
@@ -274,7 +279,7 @@ impl Chaos {
         })
     }
 
-    /// Waits until the time is over, a signal arrives, or the mutant is detected.
+    /// Waits until the time is up, a signal arrives, or the mutant is detected.
     fn watch(&self, setups: &[StoreSetup<'_>], time: Duration, interrupted: &AtomicBool) {
         let (mut last, mut stall) = (clock::now(), Duration::ZERO);
         let (mut reap, mut report) = (last, last + Duration::from_secs(60));
@@ -336,7 +341,7 @@ impl Chaos {
             println!("no violation{}", if interrupted { ", but interrupted" } else { "" });
             return if interrupted { ExitCode::from(INTERRUPTED) } else { ExitCode::SUCCESS };
         }
-        // The cause of a run with a mutant is known, so its logs are not kept.
+        // With a mutant, we already know what caused the violations, so don't keep the logs.
         if self.mutant.is_none() {
             let (count, files) = (violations.len(), files.keep());
             println!(
@@ -348,7 +353,8 @@ impl Chaos {
     }
 }
 
-/// Ends all commands with TERM, and with KILL after [`TERM_PATIENCE`]. Returns whether TERM was enough.
+/// Stops all runs with SIGTERM, escalating to SIGKILL after [`TERM_PATIENCE`]. Returns whether
+/// SIGTERM was enough.
 fn end_commands(setups: &[StoreSetup<'_>]) -> bool {
     for setup in setups {
         setup.over.store(true, Ordering::SeqCst);
@@ -364,7 +370,7 @@ fn end_commands(setups: &[StoreSetup<'_>]) -> bool {
     ended && begun.elapsed() <= TERM_PATIENCE
 }
 
-/// Kills the orphans that do not end by themselves. Returns a violation if there are any.
+/// Kills any orphans that don't exit on their own, and returns a violation if there were any.
 fn end_orphans(processes: &ProcessTracker) -> Option<String> {
     let patience = Duration::from_secs(10);
     if clock::wait_until(patience, || processes.orphans(false).is_empty()) {

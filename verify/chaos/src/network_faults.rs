@@ -1,4 +1,4 @@
-//! Faults of the network between the commands and one store, injected by a proxy.
+//! Network faults between the CLI processes and one store, injected by a proxy.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,13 +11,13 @@ use crate::store_run::StoreRun;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NetworkFault {
-    /// Most responses are 503, some of them after the store has carried out the request.
+    /// Most requests get a 503, some of them after the store has applied the request.
     Overload,
-    /// The store carries out writes, and their responses are lost.
+    /// The store applies writes, but their responses are lost.
     LostResponses,
-    /// Requests and responses are late, some of them later than their timeout.
+    /// Requests and responses are delayed, some beyond their timeout.
     Delays,
-    /// Connections are closed and reset often.
+    /// Connections are frequently closed or reset.
     Cuts,
     /// The store is unreachable.
     Outage,
@@ -27,7 +27,7 @@ impl NetworkFault {
     pub(crate) const ALL: [Self; 5] =
         [Self::Overload, Self::LostResponses, Self::Delays, Self::Cuts, Self::Outage];
 
-    /// The fault of one request.
+    /// Chooses what happens to one request, given the random number `drawn`.
     fn draw(self, request: &RequestView, drawn: u64) -> Fault {
         let (chance, which) = (drawn % 100, (drawn >> 32) as usize);
         let delay = Duration::from_millis(50 + (drawn >> 40) % 1_500);
@@ -54,7 +54,7 @@ impl NetworkFault {
     }
 }
 
-/// The network of one store.
+/// The network path to one store.
 #[derive(Debug)]
 pub(crate) struct Network {
     proxy: FaultProxy,
@@ -65,12 +65,13 @@ pub(crate) struct Network {
 #[derive(Debug, Default)]
 struct State {
     fault: Option<NetworkFault>,
-    /// The store restarts, and no client may reach it.
+    /// Set while the store is restarting, when no client may reach it.
     closed: bool,
 }
 
 impl Network {
-    /// A network without faults in front of the store at `url`, and the URL through its proxy.
+    /// Puts a proxy, initially without faults, in front of the store at `url`. Also returns the
+    /// proxied URL.
     pub(crate) fn new(url: &str, store: Arc<StoreRun>, seed: u64) -> (Self, String) {
         let (proxy, through) = FaultProxy::in_front_of(url);
         proxy.serve_copies();
@@ -99,7 +100,7 @@ impl Network {
         self.change(|state| state.fault = fault);
     }
 
-    /// Cuts all connections if that is the current fault.
+    /// Cuts all connections if the current fault is `Cuts`.
     pub(crate) fn cut(&self) {
         if lock(&self.state).fault == Some(NetworkFault::Cuts) {
             self.store.tally.network_fault("Cut");
@@ -107,10 +108,12 @@ impl Network {
         }
     }
 
-    /// Cuts off the store. Returns whether it has received all requests that were sent.
+    /// Cuts clients off from the store, and waits for in-flight requests to drain. Returns whether
+    /// they did.
     ///
-    /// An emulator that is killed during a write may keep half of it. No real store does that, so the
-    /// restart waits for these requests. The clients notice no difference: their connections are cut.
+    /// An emulator that's killed mid-write may keep half of the write, which no real store does, so
+    /// a restart has to wait for these requests. Clients can't tell the difference, because their
+    /// connections are already cut.
     pub(crate) fn close(&self) -> bool {
         self.change(|state| state.closed = true);
         clock::wait_until(Duration::from_secs(10), || self.proxy.in_flight() == 0)

@@ -1,4 +1,4 @@
-//! Processes by their descriptors. A process id alone may belong to a new process later.
+//! Refers to processes by pidfd, because a bare pid may later be reused by another process.
 
 use std::fs;
 use std::io;
@@ -14,8 +14,8 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Opens a process that the caller knows to exist: a child that was not waited for, or a process
-    /// that has just sent a message.
+    /// Opens a process. The caller must know that it exists: it's either an unreaped child, or has
+    /// just sent us a message.
     pub(crate) fn open(pid: i32) -> io::Result<Self> {
         let id = Pid::from_raw(pid).ok_or(io::ErrorKind::InvalidInput)?;
         Ok(Self { descriptor: pidfd_open(id, PidfdFlags::empty())?, pid })
@@ -25,35 +25,35 @@ impl Process {
         self.pid
     }
 
-    /// Returns false if the process has ended.
+    /// Sends `signal`. Returns false if the process is gone.
     pub(crate) fn signal(&self, signal: Signal) -> bool {
         pidfd_send_signal(&self.descriptor, signal).is_ok()
     }
 
-    /// Whether the process has ended. Its parent may not have waited for it.
+    /// Whether the process has exited, even if its parent hasn't reaped it yet.
     pub(crate) fn is_dead(&self) -> bool {
         let mut events = [PollFd::new(&self.descriptor, PollFlags::IN)];
         poll(&mut events, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 }
 
-/// The fields of `/proc/PID/stat` that are used here.
+/// The fields of `/proc/PID/stat` that we use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stat {
     pub(crate) name: String,
     pub(crate) state: char,
     pub(crate) parent: i32,
-    /// The start time in ticks since boot. With the process id, it identifies the process.
+    /// Start time in clock ticks since boot. Together with the pid, this identifies the process.
     pub(crate) started: u64,
 }
 
-/// `None` when there is no such process.
+/// Reads `/proc/PID/stat`. Returns `None` if there's no such process.
 pub(crate) fn stat(pid: i32) -> Option<Stat> {
     parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }
 
 fn parse(line: &str) -> Option<Stat> {
-    // The name can contain parentheses and blanks.
+    // Split at the last `)`, because the name can contain parentheses and spaces.
     let (head, fields) = line.rsplit_once(')')?;
     let (_, name) = head.split_once('(')?;
     let fields: Vec<_> = fields.split_ascii_whitespace().collect();
@@ -65,7 +65,7 @@ fn parse(line: &str) -> Option<Stat> {
     })
 }
 
-/// The children of `parent`.
+/// Returns the pid and `Stat` of each child of `parent`.
 pub(crate) fn children(parent: i32) -> Vec<(i32, Stat)> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     processes

@@ -1,11 +1,12 @@
-//! Pruners: processes that delete the records of the locks that are not in use.
+//! Pruners: processes that delete the records of unused locks.
 //!
-//! The kinds of locks take turns, so each record rests for a while. Two pruners start whenever a
-//! turn ends, and race with each other and with the first contenders of the next turn. Some are
-//! killed or frozen on the way. The checker needs to know nothing of this: tokens must go on rising,
-//! and no holder may find its record deleted.
+//! The kinds of lock are used in rotation, so each record is idle for a while. Two pruners start at
+//! the end of every turn, racing each other and the next turn's first contenders. Some are killed
+//! or frozen partway through. The checker needs no special rules for this: tokens must keep
+//! increasing, and no holder may find its record deleted.
 //!
-//! `leaselock prune` refuses an age below an hour, so a pruner is this program with the library.
+//! `leaselock prune` rejects ages below an hour, so each pruner is a copy of this program that
+//! calls the library directly.
 
 use std::io;
 use std::process::{Command, Stdio};
@@ -22,18 +23,19 @@ use crate::clock;
 use crate::contender::StoreSetup;
 use crate::process::Process;
 
-/// How many pruners run on a store at the same time.
+/// How many pruners run concurrently on a store.
 pub(crate) const AT_ONCE: usize = 2;
-/// It has to exceed the longest time for which a contender is frozen, which is 16 s. A creation that
-/// is later than this, but not by ten minutes, could otherwise lower the counter.
+/// The age at which records are pruned. Must exceed the longest freeze of a contender, which is
+/// 16 s. Otherwise, a create delayed by more than this age but less than ten minutes could lower
+/// the token counter.
 const AGE: Duration = Duration::from_secs(25);
-/// A run of this length has several turns that begin with a record of that age.
+/// A test of this length has several turns that start with a record older than `AGE`.
 pub(crate) const ENOUGH_TIME: Duration = Duration::from_secs(150);
-/// A pruner starts up to this long before a turn ends, because it checks the store first.
+/// A pruner starts up to this long before the turn ends, because it checks the store first.
 const LEAD: Duration = Duration::from_secs(3);
-/// The exit code after an outage of the store.
+/// A pruner's exit code after a store outage.
 const UNAVAILABLE: u8 = 69;
-/// What a pruner prints in place of a number if the store has failed its check.
+/// What a pruner prints instead of a count if the store fails the pruner's check.
 const UNFIT: &str = "unfit";
 
 #[derive(Clone, Debug, clap::Args)]
@@ -43,7 +45,7 @@ pub(crate) struct PrunerProcess {
 }
 
 impl PrunerProcess {
-    /// Prints how many records it has deleted, and returns the exit code.
+    /// Prunes the store, prints how many records were deleted, and returns the exit code.
     pub(crate) fn run(&self) -> u8 {
         install_crypto_provider();
         match leaselock::block_on(self.prune()) {
@@ -67,7 +69,7 @@ impl PrunerProcess {
 }
 
 impl StoreSetup<'_> {
-    /// Runs a pruner at the end of each turn, until the end of the test.
+    /// Runs a pruner at the end of each turn until the test ends.
     pub(crate) fn prune(&self, seed: u64) {
         let mut rng = Rng::with_seed(seed);
         while !self.is_over() {

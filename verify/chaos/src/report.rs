@@ -1,4 +1,4 @@
-//! The results as tables, and whether the run had all events that it needs to prove anything.
+//! Formats the results as tables, and checks that the test exercised enough to prove anything.
 
 use std::fmt::Write;
 use std::sync::mpsc;
@@ -14,12 +14,12 @@ use crate::section::{CalmWait, SectionResults};
 use crate::store_run::{ProcessFault, StoreRun};
 use crate::tally::{Counts, NamedCounts};
 
-/// The time by which a busy host may exceed the promised bound.
+/// How far a wait may exceed the promised bound, to allow for a busy host.
 const SLACK: Duration = Duration::from_secs(10);
-/// The longest check of a history. A linearizable history takes moments.
+/// Timeout for checking a history. A linearizable history takes only moments.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The results of one store.
+/// The results for one store.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     backend: Backend,
@@ -27,7 +27,7 @@ pub(crate) struct Outcome {
     events: usize,
     sections: Vec<(LockKind, SectionResults)>,
     pub(crate) violations: Vec<String>,
-    /// Events that did not happen, without which the run proves nothing.
+    /// Required events that never occurred. Without them, the test proves nothing.
     pub(crate) missing: Vec<String>,
 }
 
@@ -41,7 +41,8 @@ impl Outcome {
             events += section.events();
             sections.push((section.kind(), section.results.clone()));
             violations.extend(section.results.violations.iter().cloned());
-            // A history with an overlap is not linearizable, and the search would not end.
+            // Skip histories with an overlap: they aren't linearizable, and the search wouldn't
+            // finish.
             if section.results.overlaps == 0
                 && let Err(fault) = check(section.check())
             {
@@ -50,7 +51,7 @@ impl Outcome {
         }
         let (backend, missing) = (store.backend, Vec::new());
         let mut this = Self { backend, counts, events, sections, violations, missing };
-        // The bound assumes a store that answers at once, whereas a real one may throttle.
+        // The bound assumes that the store responds immediately, but a real bucket may throttle.
         if let Some(CalmWait { waited, bound }) = this.calm_wait()
             && backend != Backend::Bucket
             && waited > bound + SLACK
@@ -85,7 +86,7 @@ impl Outcome {
             ("piece of work", self.sum(|results| results.work)),
             ("takeover", counts.takeovers),
         ];
-        // The run on a real bucket is too short and slow to be sure of the other events.
+        // The test on a real bucket is too short and slow for the other events to occur reliably.
         if self.backend == Backend::Bucket {
             return absent(&wanted).collect();
         }
@@ -151,7 +152,8 @@ fn absent(wanted: &[(&str, u64)]) -> impl Iterator<Item = String> {
     wanted.iter().filter(|(_, count)| *count == 0).map(|(what, _)| format!("no {what}"))
 }
 
-/// Events that are missing on all stores. In one minute, a single store may not have each of them.
+/// Returns the required events that occurred on no store. These are counted across all stores,
+/// because a single store may not see them all in one minute.
 pub(crate) fn missing(outcomes: &[Outcome], time: Duration) -> Vec<String> {
     if outcomes.iter().all(|outcome| outcome.backend == Backend::Bucket) {
         return Vec::new();
@@ -174,7 +176,7 @@ pub(crate) fn missing(outcomes: &[Outcome], time: Duration) -> Vec<String> {
             of(LockKind::TwoLocks, |results| results.acquisitions - results.both),
         ),
     ];
-    // MinIO ignores the condition of a delete, so its records stay.
+    // MinIO ignores the precondition on a delete, so its records are never pruned.
     let can_be_pruned = outcomes.iter().any(|outcome| outcome.backend != Backend::Minio);
     if can_be_pruned && time >= pruner::ENOUGH_TIME {
         wanted.push(("pruned record", outcomes.iter().map(|outcome| outcome.counts.pruned).sum()));
@@ -184,20 +186,20 @@ pub(crate) fn missing(outcomes: &[Outcome], time: Duration) -> Vec<String> {
     absent(&wanted).chain(unused.map(|kind| format!("no acquisition of {}", kind.name()))).collect()
 }
 
-/// Checks whether a history is linearizable. Gives up after [`CHECK_TIMEOUT`].
+/// Runs a linearizability check, giving up after [`CHECK_TIMEOUT`].
 fn check(
     history: impl FnOnce() -> Result<(), NotLinearizable> + Send + 'static,
 ) -> Result<(), String> {
     let (answer, answered) = mpsc::channel();
-    // A search that takes too long ends with this process.
+    // On timeout, the thread is abandoned and keeps searching until this process exits.
     std::thread::spawn(move || answer.send(history().map_err(|fault| fault.to_string())));
     answered.recv_timeout(CHECK_TIMEOUT).unwrap_or_else(|error| Err(error.to_string()))
 }
 
-/// A name, and a test for the names of its faults.
+/// A group's name, and a predicate that matches the names of its faults.
 type FaultGroup = (&'static str, fn(&str) -> bool);
 
-/// The groups of network faults.
+/// The groups of network faults. Each must occur for the test to prove anything.
 const NETWORK: [FaultGroup; 5] = [
     ("refusal by a store", |fault| fault == "Status"),
     ("response lost after a commit", |fault| {
@@ -240,7 +242,7 @@ wait       longest time in seconds from the kill of a holder to the next entry: 
            meanwhile); and with any fault
 events     length of the histories that were checked for linearizability";
 
-/// The tables.
+/// Returns the results table, its legend, and a summary line for each store.
 pub(crate) fn print(outcomes: &[Outcome]) -> String {
     let mut rows = vec![HEAD.map(str::to_owned)];
     rows.extend(outcomes.iter().map(Outcome::row));

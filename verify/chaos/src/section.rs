@@ -1,30 +1,38 @@
 //! The critical section that one lock protects, and the checks on it.
 //!
-//! A worker enters with its fencing token, works, and leaves or dies. The checker refuses tokens
-//! below the largest one. Such a refusal is the purpose of fencing, not a fault of the lock.
+//! A worker enters with its fencing token, works, and then leaves or dies. The checker refuses
+//! tokens below the largest it has seen. Such a refusal is fencing working as intended, not a bug
+//! in the lock. Each run of the CLI is identified by a number, `user`. In this module, an *entry*
+//! is a worker entering the section, and a run's *guards* are its wrapper and watchdog.
 //!
-//! **Overlap.** A worker enters with a larger token while an earlier one is inside, *alive* and
-//! *guarded*. Alive: the kernel has not reported its end, nor a stop. Guarded: at each instant of the run, the
-//! wrapper or the watchdog could run. `leaselock run` promises that each of them alone ends the
-//! child before the lease ends. It promises nothing while both are frozen or killed. A worker can
-//! then live on, and the checker refuses its work by its token.
+//! **Overlaps.** An overlap occurs when a worker enters with a larger token while an earlier worker
+//! is still inside, and that earlier worker is both:
 //!
-//! A late entry is an overlap too: the token is no longer the largest, and nothing disturbed the run.
+//! - *alive*: the kernel hasn't reported it as exited or stopped
+//! - *guarded*: at every instant of the run, the wrapper or the watchdog was able to run
 //!
-//! **Shared sections** admit several readers or holders of permits. An overlap then means more live
-//! and guarded workers than there is room for. Only the token of an exclusive holder makes smaller
-//! ones invalid. A worker that had to leave to make room is refused by its number instead.
+//! `leaselock run` promises that either guard on its own stops the child before the lease ends. It
+//! promises nothing while both are frozen or killed. The worker may then live on, and the checker
+//! refuses its work because of its token.
 //!
-//! **Elections.** A run that lost its lease campaigns again. The tokens of its workers must rise.
+//! A late entry, whose token is no longer the largest, is also an overlap if no fault hit the run.
 //!
-//! **Two locks at once.** No run holds the second lock alone, so exclusion here covers both. The
-//! tokens of the second lock must rise too.
+//! **Shared sections** allow several readers or permit holders. There, an overlap means that the
+//! live, guarded workers exceed the capacity. Only an exclusive holder's token invalidates smaller
+//! tokens, so a worker that was displaced to free capacity is refused by its `user` number instead.
 //!
-//! **Work that runs once** has a recorded result. An entry within the result's retention is a
+//! **Elections.** A run that loses its lease campaigns again. Its successive workers must have
+//! increasing tokens.
+//!
+//! **Two locks at once.** No run holds the second lock on its own, so exclusion in this section
+//! covers both. The second lock's tokens must also increase.
+//!
+//! **Work that runs once** records a result. Entering during the result's retention period is a
 //! violation.
 //!
-//! **Lost records.** A killed emulator can come back empty. Exclusion has no promise when a held
-//! record is deleted, so runs that acquired earlier cannot overlap. Tokens must still rise.
+//! **Lost records.** A killed emulator may restart empty. Exclusion isn't promised if a held record
+//! is deleted, so runs that acquired before the loss don't count towards overlaps. Tokens must
+//! still increase.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -33,17 +41,17 @@ use leaselock_history::{History, NotLinearizable};
 
 use crate::lock_kind::LockKind;
 
-/// Facts about a run that its worker cannot report.
+/// Facts about a run that its worker can't report itself.
 pub(crate) trait RunFacts {
-    /// Whether the worker's process has ended, or is stopped.
+    /// Whether the worker process has exited or is stopped.
     fn is_dead(&self, user: usize) -> bool;
-    /// Whether there was an instant at which neither wrapper nor watchdog could run.
+    /// Whether there was ever an instant when neither the wrapper nor the watchdog could run.
     fn was_unguarded(&self, user: usize) -> bool;
-    /// Whether a fault hit the run's processes.
+    /// Whether a fault hit any of the run's processes.
     fn was_disturbed(&self, user: usize) -> bool;
 }
 
-/// The checker's answer.
+/// The checker's reply to a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Accepted,
@@ -51,38 +59,38 @@ pub(crate) enum Verdict {
     Refused,
 }
 
-/// The observations in one section.
+/// What the checker observed in one section.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SectionResults {
     pub(crate) acquisitions: u64,
     /// Accepted pieces of work.
     pub(crate) work: u64,
-    /// Entries and pieces of work that were refused by their tokens.
+    /// Entries and pieces of work that were refused because of their tokens.
     pub(crate) stale: u64,
-    /// Workers that were alive without guards when a successor entered.
+    /// Unguarded workers that were still alive when a successor entered.
     pub(crate) outlived: u64,
-    /// Workers that were alive after the store had lost their record.
+    /// Workers that were still alive after the store lost their record.
     pub(crate) after_loss: u64,
     pub(crate) overlaps: u64,
-    /// Entries of a run that had entered before.
+    /// Entries by a run that had already entered before.
     pub(crate) again: u64,
-    /// Entries of runs that hold the second lock too.
+    /// Entries by runs that also hold the second lock.
     pub(crate) both: u64,
-    /// Entries into a shared section that was in use.
+    /// Entries into a shared section that was already occupied.
     pub(crate) together: u64,
-    /// Results that were recorded.
+    /// Results recorded by work that runs once.
     pub(crate) recorded: u64,
-    /// Runs that found a result and did not work.
+    /// Runs that found an existing result and skipped the work.
     pub(crate) already_done: u64,
     pub(crate) violations: Vec<String>,
     pub(crate) crashes: u64,
     /// The longest time from a crash to the next entry.
     pub(crate) longest_wait: Duration,
-    /// The wait without network faults that was closest to its bound, or farthest beyond it.
+    /// The calm wait that came closest to its bound, or exceeded it the most.
     pub(crate) calm_wait: Option<CalmWait>,
 }
 
-/// A wait after a crash, without network faults.
+/// The wait from a crash to the next entry, during a period without network faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CalmWait {
     pub(crate) waited: Duration,
@@ -90,23 +98,23 @@ pub(crate) struct CalmWait {
 }
 
 impl CalmWait {
-    /// The time beyond the bound in microseconds. Negative for a shorter wait.
+    /// Returns how far the wait exceeded the bound, in microseconds. Negative if it was shorter.
     pub(crate) fn beyond(&self) -> i128 {
         let micros = |time: Duration| i128::try_from(time.as_micros()).unwrap_or(i128::MAX);
         micros(self.waited) - micros(self.bound)
     }
 }
 
-/// The number of entries to remember. A retention cannot contain more.
+/// How many recent entries to remember. No more than this fit in one retention period.
 const ENTRIES: usize = 16;
 
-/// The kill of a holder.
+/// A holder that was killed, remembered until the next worker enters.
 #[derive(Clone, Copy, Debug)]
 struct Crash {
     token: u64,
     at: Instant,
     bound: Duration,
-    /// The number of its calm period, from `StoreRun::calm`.
+    /// The calm period in which the crash happened, from `StoreRun::calm`.
     calm: Option<u64>,
 }
 
@@ -114,18 +122,18 @@ struct Crash {
 struct Inside {
     token: u64,
     permits: u32,
-    /// A successor has entered, so this worker cannot hold the lock.
+    /// Whether a successor has entered, in which case this worker can't be holding the lock.
     replaced: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Request {
-    /// Waits for this number of permits.
+    /// The run is waiting for this many permits.
     Waiting(u32),
     Answered,
 }
 
-/// One section.
+/// The state of one critical section.
 #[derive(Debug, Default)]
 pub(crate) struct Section {
     name: String,
@@ -133,24 +141,24 @@ pub(crate) struct Section {
     largest: u64,
     /// The largest token of an exclusive holder. Smaller tokens are invalid.
     exclusive: u64,
-    /// The permits of each token.
+    /// The number of permits held with each token.
     permits: BTreeMap<u64, u32>,
     requests: BTreeMap<usize, Request>,
-    /// The runs that had begun when the store last lost its records.
+    /// The runs that were in progress when the store last lost its records.
     before_loss: BTreeSet<usize>,
-    /// The time of that loss, in microseconds since 1970.
+    /// When that loss happened, in microseconds since 1970.
     lost_at: u64,
     inside: BTreeMap<usize, Inside>,
-    /// The last token of each run whose wrapper has not ended.
+    /// The latest token of each run whose wrapper is still running.
     entered: BTreeMap<usize, u64>,
-    /// The largest token of the second lock.
+    /// The largest token seen for the second lock.
     second: u64,
     crash: Option<Crash>,
-    /// The end of the work of each run whose wrapper has not ended.
+    /// When each run's worker finished its work. Removed when the wrapper exits with 0.
     finished: BTreeMap<usize, Instant>,
-    /// The last entries.
+    /// The token and time of the most recent entries.
     entries: VecDeque<(u64, Instant)>,
-    /// The run whose result was recorded last, and the end of its work.
+    /// The run that most recently recorded a result, and when its work finished.
     recorded: Option<(usize, Instant)>,
     history: History,
     pub(crate) results: SectionResults,
@@ -169,13 +177,13 @@ impl Section {
         &self.name
     }
 
-    /// A run asks for this number of permits. Its wrapper starts next.
+    /// Records that a run is asking for `permits` permits. Called just before its wrapper starts.
     pub(crate) fn request(&mut self, user: usize, permits: u32) {
         self.requests.insert(user, Request::Waiting(permits));
         self.history.acquiring(user);
     }
 
-    /// The wrapper of `user` has ended, so its worker cannot enter.
+    /// Called when `user`'s wrapper has exited. Its worker can no longer enter.
     pub(crate) fn wrapper_ended(&mut self, user: usize) {
         if let Some(Request::Waiting(_)) = self.requests.remove(&user) {
             self.history.acquired(user, None);
@@ -183,7 +191,7 @@ impl Section {
         self.entered.remove(&user);
     }
 
-    /// The worker of `user` has ended, and its wrapper campaigns again.
+    /// Called when `user`'s worker has exited and its wrapper campaigns again.
     pub(crate) fn request_again(&mut self, user: usize) {
         self.leave(user);
         let request = self.requests.get_mut(&user);
@@ -202,7 +210,7 @@ impl Section {
         now: Instant,
     ) -> Verdict {
         let Some(&Request::Waiting(permits)) = self.requests.get(&user) else {
-            // The wrapper was killed, and the watchdog ends this worker soon.
+            // The wrapper was killed, so the watchdog will soon stop this worker.
             return Verdict::Refused;
         };
         self.requests.insert(user, Request::Answered);
@@ -242,7 +250,7 @@ impl Section {
         Verdict::Accepted
     }
 
-    /// The worker that has just entered holds the second lock too, with this token.
+    /// Checks the second lock's token, for a worker that has just entered holding both locks.
     pub(crate) fn check_second(&mut self, user: usize, token: u64, facts: &impl RunFacts) {
         self.results.both += 1;
         let largest = self.second;
@@ -252,7 +260,7 @@ impl Section {
         self.second = largest.max(token);
     }
 
-    /// Whether a holder of this number of permits excludes all others.
+    /// Whether holding this many permits excludes all other holders.
     fn is_exclusive(&self, permits: u32) -> bool {
         permits >= self.kind.limit()
     }
@@ -273,8 +281,9 @@ impl Section {
         }
     }
 
-    /// Removes the earliest workers until there is room for a new one. They must be gone by now.
-    /// Returns false if the new one itself comes too late.
+    /// Frees capacity for a new worker by removing the earliest workers, and reports an overlap if
+    /// they should have been gone by now but aren't. Returns false if the new worker is itself too
+    /// late.
     fn make_room(
         &mut self,
         user: usize,
@@ -318,20 +327,21 @@ impl Section {
         true
     }
 
-    /// The workers inside that may hold the lock.
+    /// Returns the workers inside that may still hold the lock.
     fn current(&self) -> impl Iterator<Item = (usize, &Inside)> {
         let inside = self.inside.iter().map(|(user, inside)| (*user, inside));
         inside.filter(|(_, inside)| !inside.replaced)
     }
 
-    /// Whether this number of permits is free.
+    /// Whether this many permits are free.
     fn has_room(&self, permits: u32) -> bool {
         let held: u64 = self.current().map(|(_, inside)| u64::from(inside.permits)).sum();
         held + u64::from(permits) <= u64::from(self.kind.limit())
     }
 
-    /// Whether a run got its token before the store lost its records. After the loss, the first
-    /// token is the store's time in microseconds, so a smaller token of an earlier run is older.
+    /// Whether the run got its token before the store lost its records. After a loss, tokens
+    /// restart at the store's time in microseconds, so a smaller token held by an earlier run
+    /// predates the loss.
     fn is_before_loss(&self, user: usize, token: u64) -> bool {
         self.before_loss.contains(&user) && token < self.lost_at
     }
@@ -345,14 +355,15 @@ impl Section {
             return Verdict::Accepted;
         }
         self.results.stale += 1;
-        // An overlap was reported before. A dead worker sent this before its end.
+        // There's nothing to report. Any overlap was already reported on entry, and a dead worker
+        // sent this request before it died.
         if replaced || facts.is_dead(user) {
             self.leave(user);
         }
         Verdict::Refused
     }
 
-    /// A worker leaves, or its connection has ended.
+    /// Called when a worker leaves or its connection closes.
     pub(crate) fn leave(&mut self, user: usize) {
         let Some(inside) = self.inside.remove(&user) else { return };
         if !inside.replaced {
@@ -361,7 +372,7 @@ impl Section {
         self.history.ended(user);
     }
 
-    /// A worker leaves after all of its work.
+    /// Called when a worker leaves after finishing all its work.
     pub(crate) fn finish(&mut self, user: usize, now: Instant) {
         if self.inside.contains_key(&user) {
             self.finished.insert(user, now);
@@ -369,8 +380,8 @@ impl Section {
         self.leave(user);
     }
 
-    /// The wrapper of `user` has exited with 0: the work is done, now or earlier. Returns whether its
-    /// own worker did it.
+    /// Called when `user`'s wrapper exits with 0, which means that the work is done. Returns true
+    /// if this run's worker did it, and false if it had been done earlier.
     pub(crate) fn wrapper_succeeded(&mut self, user: usize) -> bool {
         let Some(finished) = self.finished.remove(&user) else {
             self.results.already_done += 1;
@@ -384,7 +395,7 @@ impl Section {
         true
     }
 
-    /// Reports an entry within the retention of the last result.
+    /// Reports a violation if a worker entered during the latest result's retention period.
     fn check_retention(&mut self) {
         let (Some(retention), Some((user, finished))) = (self.kind.retention(), self.recorded)
         else {
@@ -402,7 +413,7 @@ impl Section {
         }
     }
 
-    /// A successor has replaced a live worker.
+    /// Marks a live worker as replaced by a successor.
     fn replace(&mut self, user: usize) {
         if let Some(inside) = self.inside.get_mut(&user) {
             inside.replaced = true;
@@ -410,17 +421,18 @@ impl Section {
         }
     }
 
-    /// The wrapper of `user` was killed and cannot release the lock. The next worker should enter
-    /// within `bound`.
+    /// Called when `user`'s wrapper is killed, and so can't release the lock. The next worker
+    /// should enter within `bound`.
     pub(crate) fn crash(&mut self, user: usize, bound: Duration, calm: Option<u64>, at: Instant) {
-        // A waiter that is killed holds up the queue for as long as a holder does.
+        // A killed waiter blocks the queue for as long as a killed holder does.
         if let Some(crash) = &mut self.crash
             && !self.inside.contains_key(&user)
         {
             crash.bound += bound;
         }
 
-        // While there is room, no other worker waits for this one.
+        // Only time exclusive holders. While there's spare capacity, no other worker waits for this
+        // one.
         let inside = self.inside.get(&user).filter(|inside| inside.token == self.largest);
         if let Some(inside) = inside.filter(|inside| self.is_exclusive(inside.permits)) {
             self.crash = Some(Crash { token: inside.token, at, bound, calm });
@@ -440,8 +452,8 @@ impl Section {
         }
     }
 
-    /// The store has lost its records. `wall_micros` is a time between the loss and the next use of
-    /// the store.
+    /// Called when the store has lost its records. `wall_micros` must be a time between the loss
+    /// and the store's next use.
     pub(crate) fn lose_records(&mut self, wall_micros: u64) {
         self.lost_at = wall_micros;
         self.before_loss = self.requests.keys().chain(self.inside.keys()).copied().collect();
@@ -452,23 +464,23 @@ impl Section {
         self.inside.get(&user).is_some_and(|inside| inside.token == token)
     }
 
-    /// The runs that may hold the lock.
+    /// Returns the runs that may hold the lock.
     pub(crate) fn holders(&self) -> Vec<usize> {
         let holders = self.current().filter(|(_, inside)| inside.token >= self.exclusive);
         holders.map(|(user, _)| user).collect()
     }
 
-    /// Whether a worker with a larger token has entered after `user`.
+    /// Whether a worker with a larger token has entered since `user` did.
     pub(crate) fn has_successor(&self, user: usize) -> bool {
         self.inside.get(&user).is_some_and(|inside| inside.token < self.largest)
     }
 
-    /// The length of the history.
+    /// Returns the number of events in the history.
     pub(crate) fn events(&self) -> usize {
         self.history.len()
     }
 
-    /// A function that checks whether the history is linearizable.
+    /// Returns a closure that checks whether the history is linearizable.
     pub(crate) fn check(&self) -> impl FnOnce() -> Result<(), NotLinearizable> + Send + 'static {
         let (history, limit) = (self.history.clone(), self.kind.limit());
         let permits = self.permits.clone();
@@ -488,7 +500,7 @@ mod tests {
     use super::*;
     use crate::clock;
 
-    /// The runs that are dead, unguarded or disturbed. All others are alive, guarded and undisturbed.
+    /// Lists the dead, unguarded and disturbed runs. All others are alive, guarded and undisturbed.
     #[derive(Default)]
     struct Known {
         dead: Vec<usize>,
@@ -514,7 +526,7 @@ mod tests {
         runs(LockKind::Lock, &[1, 1])
     }
 
-    /// A section with a run for each number of permits. Runs are numbered from 1.
+    /// Returns a section with one waiting run per element of `permits`. Runs are numbered from 1.
     fn runs(kind: LockKind, permits: &[u32]) -> Section {
         let mut section = Section::new("test", kind);
         for (number, permits) in permits.iter().enumerate() {
@@ -679,7 +691,7 @@ mod tests {
         let (all, known) = (LockKind::RwLock.limit(), Known::default());
         let mut section = runs(LockKind::RwLock, &[1, 1, all]);
         assert_eq!(enter(&mut section, 2, 8, &known), Verdict::Accepted);
-        // This worker started more slowly.
+        // This reader has the smaller token, but was slower to start.
         assert_eq!(enter(&mut section, 1, 7, &known), Verdict::Accepted);
         assert_eq!((section.work(1, &known), section.results.together), (Verdict::Accepted, 1));
         assert_eq!(section.holders(), [1, 2]);

@@ -1,4 +1,6 @@
-//! The runs on one store: their sections, their processes, and the faults that hit them.
+//! Tracks the runs on one store: their sections, their processes, and the faults that hit them.
+//!
+//! A run's *guards* are its wrapper and watchdog. A guard is *down* if it's killed or frozen.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,32 +18,33 @@ use crate::process::{self, Process};
 use crate::section::{RunFacts, Section, Verdict};
 use crate::tally::Tally;
 
-/// One store. Lock a section before `runs`, never after it.
+/// The test state for one store. Lock order: a section first, then `runs`, never the reverse.
 #[derive(Debug)]
 pub(crate) struct StoreRun {
     pub(crate) backend: Backend,
     sections: Vec<Mutex<Section>>,
     runs: Mutex<BTreeMap<usize, Run>>,
     next_user: AtomicUsize,
-    /// Rises with each change of the network. Odd while the network has a fault.
+    /// Increases with each change in network state. Odd while a network fault is active.
     network_changes: AtomicU64,
     frozen_wrappers: AtomicUsize,
     pub(crate) tally: Tally,
 }
 
-/// A fault that hits the processes of one run.
+/// A fault that hits one run's processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ProcessFault {
     KillWrapper,
     KillWorker,
     KillWatchdog,
-    /// Like a power failure.
+    /// Simulates a power failure.
     KillAll,
     FreezeWrapper,
     FreezeWorker,
-    /// Like the suspend of a host.
+    /// Simulates suspending the host.
     FreezeAll,
-    /// Freezes wrapper and watchdog. The worker continues, and only tokens can refuse its work.
+    /// Freezes the wrapper and watchdog. The worker keeps running, so only fencing can stop its
+    /// work.
     FreezeGuards,
 }
 
@@ -57,7 +60,8 @@ impl ProcessFault {
         Self::FreezeGuards,
     ];
 
-    /// The name, the signal, and whether wrapper, watchdog and worker get it.
+    /// Returns the fault's name, its signal, and whether the wrapper, watchdog and worker each
+    /// receive it.
     fn effect(self) -> (&'static str, Signal, [bool; 3]) {
         match self {
             Self::KillWrapper => ("kill wrapper", Signal::KILL, [true, false, false]),
@@ -80,7 +84,7 @@ impl ProcessFault {
     }
 }
 
-/// A command that runs.
+/// A CLI invocation in progress.
 #[derive(Debug)]
 struct Run {
     section: usize,
@@ -92,14 +96,14 @@ struct Run {
     wrapper_down: bool,
     watchdog_down: bool,
     worker_down: bool,
-    /// Whether both guards were down at the same time.
+    /// Whether both guards were ever down at the same time.
     unguarded: bool,
     disturbed: bool,
-    /// Whether a fault is in progress or cannot be undone.
+    /// Whether the run has an ongoing or irreversible fault.
     targeted: bool,
 }
 
-/// The report of a worker that enters.
+/// What a worker reports when it enters a section.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry {
     pub(crate) section: usize,
@@ -108,7 +112,7 @@ pub(crate) struct Entry {
     /// The token of the second lock, if the run holds one.
     pub(crate) second: Option<u64>,
     pub(crate) pid: i32,
-    /// The start time of the process.
+    /// The process's start time, used to detect pid reuse.
     pub(crate) started: u64,
 }
 
@@ -142,7 +146,7 @@ impl StoreRun {
         self.sections[number].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The section, if the worker of `user` is inside with this token.
+    /// Locks and returns the section, if `user`'s worker is inside it with this token.
     pub(crate) fn inside(
         &self,
         section: usize,
@@ -158,14 +162,15 @@ impl StoreRun {
 
     // --- the steps of a run ---
 
-    /// Returns the number of a new run.
+    /// Registers a new run's request for `permits`, and returns the run's `user` number.
     pub(crate) fn request(&self, section: usize, permits: u32) -> usize {
         let user = self.next_user.fetch_add(1, Ordering::Relaxed);
         self.section(section).request(user, permits);
         user
     }
 
-    /// Starts the wrapper. Its worker cannot enter before the run is registered here.
+    /// Starts the wrapper. Holds `runs` throughout, so the worker can't enter before the run is
+    /// registered.
     pub(crate) fn start(
         &self,
         user: usize,
@@ -194,7 +199,7 @@ impl StoreRun {
 
     pub(crate) fn enter(&self, entry: &Entry) -> Verdict {
         let Entry { section, user, token, .. } = *entry;
-        // This guard keeps two workers of one run in their order.
+        // Holding the section's mutex keeps two workers of the same run in order.
         let mut section = self.section(section);
         if !self.register_worker(entry, &mut section) {
             return Verdict::Refused;
@@ -206,10 +211,11 @@ impl StoreRun {
         verdict
     }
 
-    /// Adds the worker to its run. Returns false if it is dead or does not belong to a run.
+    /// Adds the worker to its run. Returns false if the worker is dead or doesn't belong to a run.
     fn register_worker(&self, entry: &Entry, section: &mut Section) -> bool {
         let user = entry.user;
-        // The worker waits for the answer. If it was killed just now, another process may have its id.
+        // The worker is waiting for our reply, so it should exist. But if it was just killed, its
+        // pid may have been reused, so check the start time.
         let worker = Process::open(entry.pid).ok();
         let is_it = process::stat(entry.pid).is_some_and(|stat| stat.started == entry.started);
         let Some(worker) = worker.filter(|worker| is_it && !worker.is_dead()) else { return false };
@@ -224,14 +230,15 @@ impl StoreRun {
                 return false;
             }
             section.request_again(user);
-            // The wrapper started this worker after all faults that hit the earlier one.
+            // The wrapper started this worker after all the faults that hit the previous one, so
+            // reset `unguarded`.
             run.unguarded = run.wrapper_down && run.watchdog_down;
         }
         run.worker = Some(worker);
         true
     }
 
-    /// The wrapper has ended. Returns whether its worker ends too, within `patience`.
+    /// Called when the wrapper has exited. Returns whether its worker also exits within `patience`.
     pub(crate) fn wrapper_ended(&self, user: usize, section: usize, patience: Duration) -> bool {
         self.section(section).wrapper_ended(user);
         let ended = clock::wait_until(patience, || {
@@ -243,7 +250,8 @@ impl StoreRun {
 
     // --- faults ---
 
-    /// A holder or, if not `holding`, any run. Never one that is a target already.
+    /// Picks a holder to target, or any run if `holding` is false. Skips runs that are already
+    /// targeted.
     pub(crate) fn target(&self, holding: bool, choice: usize) -> Option<Target> {
         let found: Vec<usize> = if holding {
             self.sections().flat_map(|section| section.holders()).collect()
@@ -257,19 +265,21 @@ impl StoreRun {
         Some(Target { user: *user, ttl: run.ttl })
     }
 
-    /// Returns false if a process that the fault hits has ended or not started.
+    /// Injects `fault`. Returns false if a process that it would hit has exited or hasn't started.
     pub(crate) fn inject(&self, target: Target, fault: ProcessFault) -> bool {
         let Some(section) = self.runs().get(&target.user).map(|run| run.section) else {
             return false;
         };
-        // This guard keeps workers from entering between the bookkeeping and the signals.
+        // Hold the section's mutex so that no worker enters between the bookkeeping and the
+        // signals.
         let mut section = self.section(section);
         let mut runs = self.runs();
         let Some(run) = runs.get_mut(&target.user).filter(|run| !run.targeted) else {
             return false;
         };
         let (_, signal, [wrapper, watchdog, worker]) = fault.effect();
-        // A worker that starts later was never without both guards.
+        // `FreezeGuards` needs a live worker too: one that starts later would never have been
+        // unguarded.
         let needs_worker = worker || fault == ProcessFault::FreezeGuards;
         if needs_worker && run.worker.as_ref().is_none_or(Process::is_dead) {
             return false;
@@ -281,7 +291,8 @@ impl StoreRun {
             }
         }
         (run.targeted, run.disturbed) = (true, true);
-        // The promise of a guarded run ends no later than the first signal.
+        // Update the flags before signalling, because the guarantee for a guarded run ends no later
+        // than the first signal.
         run.wrapper_down |= wrapper;
         run.watchdog_down |= watchdog;
         run.worker_down |= worker;
@@ -292,7 +303,8 @@ impl StoreRun {
                 .fetch_add(2 * u64::from(!self.backend.is_http()), Ordering::SeqCst);
         }
         if !fault.is_freeze() && wrapper {
-            // A waiter watches the second record only after the first one has expired.
+            // The expiry times add up, because a waiter starts watching the second record only
+            // after the first has expired.
             let records = section.kind().expiring_records();
             let bound = (target.ttl.mul_f64(1.02) + Duration::from_millis(50)) * records + POLL;
             section.crash(target.user, bound, self.calm(), clock::now());
@@ -305,8 +317,8 @@ impl StoreRun {
         victims.into_iter().flatten().filter(|process| process.signal(signal)).count() > 0
     }
 
-    /// Continues the frozen processes, the guards first. With `worker_first`, the worker gets time for
-    /// one piece of work before its guards continue.
+    /// Resumes the frozen processes, normally starting with the guards. With `worker_first`, the
+    /// worker gets time for one piece of work before its guards resume.
     pub(crate) fn resume(&self, user: usize, worker_first: bool) {
         let resume = |with_guards: bool| {
             let runs = self.runs();
@@ -316,8 +328,9 @@ impl StoreRun {
                 processes.extend(&run.watchdog);
                 processes.push(&run.wrapper);
             }
-            // If we have not frozen the worker, its watchdog may have paused it. Continuing it would
-            // let it work beside its successor, by our doing, until the watchdog pauses it again.
+            // Resume the worker only if we froze it. Otherwise its watchdog may have paused it, and
+            // we would be the ones letting it work alongside its successor until the watchdog
+            // paused it again.
             if run.worker_down {
                 processes.extend(&run.worker);
             }
@@ -336,13 +349,14 @@ impl StoreRun {
         }
     }
 
-    /// Whether a successor of `user` has entered, or the run of `user` has ended.
+    /// Whether a successor to `user` has entered, or `user`'s run has ended.
     pub(crate) fn has_successor(&self, user: usize) -> bool {
         let section = self.runs().get(&user).map(|run| run.section);
         section.is_none_or(|section| self.section(section).has_successor(user))
     }
 
-    /// Asks every run to end, or kills it. Returns the number of runs.
+    /// Sends SIGTERM to every wrapper, or SIGKILL if `kill` is set, and kills the workers. Returns
+    /// the number of runs.
     pub(crate) fn end_all(&self, kill: bool) -> usize {
         let runs = self.runs();
         for run in runs.values() {
@@ -360,21 +374,23 @@ impl StoreRun {
 
     // --- the network ---
 
-    /// Records that a fault of the network begins or ends.
+    /// Records the start or end of a network fault.
     pub(crate) fn network_fault(&self, present: bool) {
         let change = |changes: u64| (changes.is_multiple_of(2) == present).then_some(changes + 1);
         let _ = self.network_changes.fetch_update(Ordering::SeqCst, Ordering::SeqCst, change);
     }
 
-    /// The number of this calm period. `None` during a network fault. In a directory, a frozen process
-    /// may be in the middle of a write and block all others, so that is no calm period either.
+    /// Returns a number that identifies the current calm period, or `None` during a network fault.
+    ///
+    /// A directory store also isn't calm while a wrapper is frozen, because the wrapper may be
+    /// mid-write and blocking all other processes.
     pub(crate) fn calm(&self) -> Option<u64> {
         let blocked = !self.backend.is_http() && self.frozen_wrappers.load(Ordering::SeqCst) > 0;
         let changes = self.network_changes.load(Ordering::SeqCst);
         (changes.is_multiple_of(2) && !blocked).then_some(changes)
     }
 
-    /// The store has restarted without its records, and no client has reached it.
+    /// Called when the store has restarted without its records, before any client has reached it.
     pub(crate) fn lose_records(&self) {
         for mut section in self.sections() {
             section.lose_records(clock::wall_micros());
@@ -382,10 +398,10 @@ impl StoreRun {
     }
 }
 
-/// The longest pause between two polls of a waiter.
+/// A waiter's maximum poll interval.
 const POLL: Duration = Duration::from_secs(5);
 
-/// The time for one piece of work before the guards of a frozen run continue.
+/// How long a worker gets for one piece of work before its frozen guards resume.
 const HEAD_START: Duration = Duration::from_millis(60);
 
 fn watchdog_of(wrapper: &Process) -> Option<Process> {

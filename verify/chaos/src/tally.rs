@@ -1,11 +1,11 @@
-//! Counters of one store.
+//! Event counters for one store.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::log::CommandLog;
 
-/// Counters by the name of what they count.
+/// Counters keyed by event name.
 pub(crate) type NamedCounts = BTreeMap<&'static str, u64>;
 
 #[derive(Debug, Default)]
@@ -13,13 +13,13 @@ pub(crate) struct Tally(Mutex<Counts>);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counts {
-    /// Commands that ended.
+    /// Runs that have exited.
     pub(crate) runs: u64,
-    /// Commands that did all of their work and released the lock.
+    /// Runs that did all their work and released the lock.
     pub(crate) completed: u64,
-    /// Commands that had a wrong clock.
+    /// Runs that had a skewed clock.
     pub(crate) wrong_clocks: u64,
-    /// This and the next five are events in the logs of the commands.
+    /// This and the next five fields count events in the runs' logs. See `CommandLog`.
     pub(crate) acquired: u64,
     pub(crate) takeovers: u64,
     pub(crate) losses: u64,
@@ -29,12 +29,12 @@ pub(crate) struct Counts {
     pub(crate) process_faults: NamedCounts,
     pub(crate) network_faults: NamedCounts,
     pub(crate) restarts: u64,
-    /// Pruners that ended, and those among them for which the store failed the check.
+    /// Pruners that have exited, and how many of them found that the store failed their check.
     pub(crate) pruners: u64,
     pub(crate) pruners_refused: u64,
-    /// The records that pruners have reported as deleted. Two can report the same.
+    /// Records that pruners reported as deleted. Two pruners can report the same record.
     pub(crate) pruned: u64,
-    /// Violations that belong to no section.
+    /// Violations that don't belong to any section.
     pub(crate) violations: Vec<String>,
 }
 

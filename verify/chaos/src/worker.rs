@@ -1,7 +1,7 @@
-//! The command that `leaselock` runs while it holds the lock. It works under the eyes of the checker.
+//! The child that `leaselock` runs while holding the lock. It reports all its work to the checker.
 //!
-//! The worker sleeps between two pieces of work. A freeze therefore mostly hits it between the check
-//! of its lease and the next piece of work.
+//! The worker sleeps between pieces of work, so a freeze usually hits after its lease was checked
+//! and before its next piece of work.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -14,40 +14,40 @@ use signal_hook::consts::SIGTERM;
 use crate::clock;
 use crate::process;
 
-/// Exit code after a refusal by the checker.
+/// Exit code when the checker refuses the worker.
 pub(crate) const REFUSED: u8 = 3;
-/// Exit code when the checker cannot be reached.
+/// Exit code when the checker is unreachable.
 pub(crate) const NO_CHECKER: u8 = 4;
-/// The pause between two pieces of work.
+/// Pause between pieces of work.
 const PAUSE: Duration = Duration::from_millis(20);
-/// The longest run of a worker.
+/// The maximum time that a worker runs for.
 const LONGEST: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct WorkerProcess {
     #[arg(long)]
     pub(crate) checker: SocketAddr,
-    /// The number of the store.
+    /// The store's index.
     #[arg(long)]
     pub(crate) store: usize,
-    /// The number of the section.
+    /// The section's index.
     #[arg(long)]
     pub(crate) section: usize,
-    /// The number of the run.
+    /// The number that identifies the run.
     #[arg(long)]
     pub(crate) user: usize,
     #[arg(long)]
     pub(crate) hold_ms: u64,
-    /// Ignores TERM, so that only KILL ends the worker.
+    /// Ignores SIGTERM, so that stopping the worker takes SIGKILL.
     #[arg(long)]
     pub(crate) stubborn: bool,
 }
 
 impl WorkerProcess {
-    /// Returns the exit code.
+    /// Enters the section, works for `hold_ms` and leaves. Returns the exit code.
     ///
     /// # Errors
-    /// When there is no token, or when the checker cannot be reached.
+    /// Fails if there's no token, or if the checker is unreachable.
     pub(crate) fn run(&self) -> io::Result<u8> {
         if self.stubborn {
             signal_hook::flag::register(SIGTERM, Arc::new(AtomicBool::new(false)))?;
@@ -71,7 +71,7 @@ impl WorkerProcess {
         if !ask(format!("enter {store} {section} {user} {token} {pid} {started}{second}"))? {
             return Ok(REFUSED);
         }
-        // A worker that was frozen works once more before it checks the time.
+        // Check the time last, so that a worker that was frozen attempts one more piece of work.
         loop {
             std::thread::sleep(PAUSE);
             if !ask("work".to_owned())? {
@@ -86,8 +86,8 @@ impl WorkerProcess {
     }
 }
 
-/// The token of the section's lock, and the token of a second lock as a further argument for the checker.
-/// The section's lock has the last name.
+/// Returns the token of the section's lock, and the second lock's token, if any, formatted as an
+/// extra argument for the checker. The section's lock is the one whose name sorts last.
 fn tokens() -> io::Result<(String, String)> {
     let Ok(all) = std::env::var("LEASELOCK_TOKENS") else {
         let token = std::env::var("LEASELOCK_TOKEN").map_err(io::Error::other)?;

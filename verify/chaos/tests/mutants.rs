@@ -1,11 +1,12 @@
-//! The checker detects a lock that does not keep its promises.
+//! Tests that the checker detects a lock that breaks its guarantees.
 
 use std::process::Command;
 
-/// Runs chaos in a directory with a part of the lock switched off. Returns its output.
+/// Runs chaos on a directory store with the given mutant, and returns its output.
 fn run_with_mutant(kind: &str) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_leaselock-chaos"));
-    // The run ends at the first overlap. On a busy host, 90 seconds have passed without one.
+    // The test stops at the first overlap, but on a busy host we've seen 90 seconds pass without
+    // one.
     command.args(["--store", "file", "--seconds", "300", "--mutant", kind]);
     let output = command.output().expect("starts");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -1,5 +1,5 @@
-//! The checks of the fuzz targets. `tests/it/format/corpus.rs` includes this file, and runs the same
-//! checks on the corpus without a fuzzer.
+//! The bodies of the fuzz targets. `tests/it/format/corpus.rs` includes this file too, to run the
+//! same checks on the corpus without a fuzzer.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use leaselock::ErrorKind;
@@ -9,8 +9,8 @@ use object_store::path::Path;
 use proto::record::{Kind, Record};
 use url::Url;
 
-/// Decodes the input as a record. A record that is accepted must be plausible, and must survive
-/// rewrites.
+/// Decodes the input as a record. If decoding succeeds, the record must be plausible and must
+/// survive a round trip through the encoder.
 pub fn record_decode(input: &[u8]) {
     for (kind, limit) in [(Kind::Lock, 1024 * 1024), (Kind::Ticket, 64 * 1024)] {
         check_record(kind, limit, input);
@@ -21,7 +21,7 @@ fn check_record(kind: Kind, limit: usize, input: &[u8]) {
     let Ok(record) = Record::decode_of(kind, input) else { return };
     assert_eq!(record.kind == Kind::Ticket, kind == Kind::Ticket);
     assert_plausible(&record);
-    // Numbers with an exponent get longer, so the new record may be over its limit.
+    // Numbers with an exponent grow when re-encoded, which can push the record over its size limit.
     let Ok(written) = record.encode() else { return };
     assert!(written.len() <= limit);
     let again = Record::decode_of(kind, &written).expect("an encoded record decodes");
@@ -31,7 +31,7 @@ fn check_record(kind: Kind, limit: usize, input: &[u8]) {
     assert_eq!(again.encode().expect("it was encoded before"), written);
 }
 
-/// Checks the limits of values in `docs/internals/protocol.md`.
+/// Asserts that the record's values are within the limits in `docs/internals/protocol.md`.
 pub fn assert_plausible(record: &Record) {
     const LARGEST_TOKEN: u64 = 1 << 52;
     assert!(record.token.get() <= LARGEST_TOKEN);
@@ -64,11 +64,13 @@ pub fn assert_plausible(record: &Record) {
     }
 }
 
-/// The secret in the URLs of the corpus.
+/// The secret that the corpus uses in its URLs.
 const SECRET: &str = "hunter2";
 
-/// Opens a store. The first line of the input is its URL, and the others are options or a prefix.
-/// The only error is `InvalidUrl`, and no output shows the secret.
+/// Opens a store, and checks that the only possible error is `InvalidUrl` and that no output leaks
+/// the secret.
+///
+/// The first line of the input is the store's URL. Each further line is an option or a prefix.
 pub fn store_url(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
     let mut lines = text.split('\n');
@@ -101,7 +103,7 @@ pub fn store_url(input: &[u8]) {
     }
 }
 
-/// Whether opening the store might create or read a file. The fuzzer skips such inputs.
+/// Returns whether opening the store might create or read a file. The fuzzer skips such inputs.
 fn touches_files(text: &str) -> bool {
     let file_like = ["file", "account", "credential", "certificate", "path"];
     let lower = text.to_ascii_lowercase();
@@ -112,7 +114,8 @@ fn touches_files(text: &str) -> bool {
             && file_like.iter().any(|word| options.contains(word)))
 }
 
-/// Whether the secret is in the text once, as a password or as the value of a secret option.
+/// Returns whether `SECRET` occurs exactly once in `text`, as a password or as the value of a
+/// secret option.
 fn has_secret(text: &str) -> bool {
     let mut parts = text.split(SECRET);
     let (Some(before), Some(after), None) = (parts.next(), parts.next(), parts.next()) else {
@@ -131,8 +134,10 @@ fn has_secret(text: &str) -> bool {
     password || option
 }
 
-/// Converts names of locks to keys and back. The first line is a prefix, and the second a name or a
-/// key. A name has one key below the prefix, and other keys have no name.
+/// Converts lock names to object keys and back. Each name must map to one key under the prefix, and
+/// no other key may map to a name.
+///
+/// The first line of the input is a prefix, and the second is a name or a key.
 pub fn lock_name(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
     let (prefix, name) = text.split_once('\n').unwrap_or(("team/locks", text));
@@ -144,7 +149,7 @@ pub fn lock_name(input: &[u8]) {
             key.prefix_match(&prefix).expect("the key is below the prefix").collect();
         assert_eq!(below.len(), name.split('/').count());
         for part in &below {
-            // A leading dot is for scratch objects, hidden files and `..`.
+            // A leading dot is reserved for scratch objects, hidden files and `..`.
             assert!(!part.as_ref().is_empty() && !part.as_ref().starts_with('.'), "{key}");
         }
         assert!(key.as_ref().ends_with(".lock"));
@@ -157,8 +162,8 @@ pub fn lock_name(input: &[u8]) {
     }
 }
 
-/// Reads the date from the headers of an answer, one per line. An answer from a cache must have no
-/// date.
+/// Extracts the date from HTTP response headers, given one per line. A cached response must not
+/// yield a date.
 pub fn http_date(input: &[u8]) {
     let mut headers = HeaderMap::new();
     for line in input.split(|byte| *byte == b'\n') {

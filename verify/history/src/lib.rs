@@ -1,10 +1,12 @@
-//! Checks histories of a lock for linearizability.
+//! Checks lock histories for linearizability.
 //!
-//! A history contains what the users of a lock saw: when each began to acquire it, which token it
-//! got, when it trusted the lock, and when it knew that its hold had ended. The history is
-//! linearizable (Herlihy and Wing 1990) if each operation can happen at one instant between its
-//! call and its return, so that the lock never has two holders and its tokens rise. Stateright
-//! searches for these instants. [`History::check_shared`] checks locks that several users may hold.
+//! A history records what each user of a lock observed: when it began to acquire the lock, which
+//! token it got, when it trusted the lock, and when it knew that its hold had ended.
+//!
+//! A history is linearizable (Herlihy and Wing 1990) if every operation can be assigned an instant
+//! between its call and its return, such that the lock never has two holders and its tokens
+//! increase. We use Stateright to search for those instants. For locks that several users can hold
+//! at once, see [`History::check_shared`].
 //!
 //! ```
 //! use leaselock_history::History;
@@ -28,18 +30,18 @@ use std::sync::Arc;
 
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
-/// An operation of a user.
+/// An operation that a user performs on the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Acquires the lock.
     Acquire,
-    /// Trusts the lock with this token.
+    /// Relies on holding the lock with this token.
     Trust(u64),
-    /// Stops trusting the lock, because it releases it, loses it or dies.
+    /// Stops trusting the lock, because the user releases it, loses it or dies.
     End(u64),
 }
 
-/// Result of an operation.
+/// The result of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The user holds the lock with this token.
@@ -48,16 +50,16 @@ pub enum Outcome {
     NotAcquired,
     /// The user trusted the lock.
     Trusted,
-    /// The user knows that it does not hold the lock.
+    /// The user knows that it no longer holds the lock.
     Ended,
 }
 
-/// Sequential specification of a lock: one holder, rising tokens.
+/// The sequential specification of a lock: at most one holder at a time, and increasing tokens.
 #[derive(Clone, Debug)]
 struct Lock {
     holder: Option<u64>,
-    /// The tokens of later acquisitions, the next one last. Tokens rise, so no other order of
-    /// acquisitions can be valid. This keeps the search short.
+    /// The tokens of the remaining acquisitions, in descending order. Tokens must increase, so only
+    /// one order of acquisitions can be valid, and fixing it in advance keeps the search short.
     to_come: Arc<[u64]>,
     left: usize,
 }
@@ -66,7 +68,8 @@ impl SequentialSpec for Lock {
     type Op = Operation;
     type Ret = Outcome;
 
-    /// For operations that never returned. A failed acquisition says nothing about the lock.
+    /// Completes an operation that never returned. An acquisition counts as failed, which implies
+    /// nothing about the lock.
     fn invoke(&mut self, operation: &Operation) -> Outcome {
         match *operation {
             Operation::Acquire => Outcome::NotAcquired,
@@ -95,8 +98,9 @@ impl SequentialSpec for Lock {
     }
 }
 
-/// A history of one lock, in the order of observation. Each user has a number and performs one
-/// operation at a time.
+/// The history of one lock, in the order in which its events were observed.
+///
+/// Each user is identified by a number, and performs one operation at a time.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     events: Vec<(usize, Event)>,
@@ -108,10 +112,10 @@ enum Event {
     Return(Outcome),
 }
 
-/// A history that no lock can have.
+/// The error for a history that no correct lock could have produced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotLinearizable {
-    /// The shortest beginning of the history that is not linearizable.
+    /// The shortest prefix of the history that isn't linearizable.
     pub events: Vec<String>,
 }
 
@@ -125,40 +129,40 @@ impl fmt::Display for NotLinearizable {
 impl std::error::Error for NotLinearizable {}
 
 impl History {
-    /// `user` begins to acquire the lock.
+    /// Records that `user` begins to acquire the lock.
     pub fn acquiring(&mut self, user: usize) {
         self.call(user, Operation::Acquire);
     }
 
-    /// `user` acquired the lock with `token`, or gave up.
+    /// Records that `user` acquired the lock with `token`, or gave up if that is `None`.
     pub fn acquired(&mut self, user: usize, token: Option<u64>) {
         self.end(user, token.map_or(Outcome::NotAcquired, Outcome::Acquired));
     }
 
-    /// `user` holds the lock with `token`, and trusts it at this instant.
+    /// Records that `user` holds the lock with `token`, and trusts it at this instant.
     pub fn trusted(&mut self, user: usize, token: u64) {
         self.call(user, Operation::Trust(token));
         self.end(user, Outcome::Trusted);
     }
 
-    /// From now on `user` may have lost the lock. It begins to release it, or has checked it for
-    /// the last time before a loss.
+    /// Records that `user` may lose the lock at any time from now on. Either it's starting to
+    /// release the lock, or it has just checked the lock for the last time before losing it.
     pub fn ending(&mut self, user: usize, token: u64) {
         self.call(user, Operation::End(token));
     }
 
-    /// From now on `user` knows that it does not hold the lock. A user that died stays at
-    /// [`ending`](Self::ending).
+    /// Records that `user` now knows that it doesn't hold the lock. For a user that died, the last
+    /// event is [`ending`](Self::ending) instead.
     pub fn ended(&mut self, user: usize) {
         self.end(user, Outcome::Ended);
     }
 
-    /// Number of calls and returns.
+    /// Returns the number of calls and returns.
     pub fn len(&self) -> usize {
         self.events.len()
     }
 
-    /// Whether the history has no events.
+    /// Returns whether the history has no events.
     pub fn is_empty(&self) -> bool {
         self.events.is_empty()
     }
@@ -171,19 +175,19 @@ impl History {
         self.events.push((user, Event::Return(outcome)));
     }
 
-    /// Checks that a lock can have this history.
+    /// Checks that an exclusive lock could have produced this history.
     ///
     /// # Errors
-    /// Returns the part that is not linearizable.
+    /// Returns the part of the history that isn't linearizable.
     ///
     /// # Panics
-    /// Panics if a user has two operations at once, or a return without a call.
+    /// Panics if a user has two operations in progress at once, or a return without a call.
     pub fn check(&self) -> Result<(), NotLinearizable> {
         let mut last = 0;
         let mut all = BTreeSet::new();
         for part in self.parts() {
             let tokens = part.iter().filter_map(given);
-            // Tokens must be unique, and larger than those of earlier parts.
+            // Tokens must be unique, and larger than all tokens in earlier parts.
             let rises = tokens.clone().all(|token| token > last && all.insert(token));
             if !rises || !is_linearizable(&part) {
                 let events = shortest(&part, |part| rises && is_linearizable(part));
@@ -194,13 +198,16 @@ impl History {
         Ok(())
     }
 
-    /// Splits the history into parts that can be checked alone, because the search takes quadratic
-    /// time. Each part begins with a free lock.
+    /// Splits the history into parts that can be checked independently, because the search takes
+    /// quadratic time.
     ///
-    /// A part ends when every holder is known to have ended. An acquisition that is still in flight
-    /// continues in the next part. If that user already holds the lock, no other user held it in
-    /// between. An end without a return, or with a late one, returns at the next larger token. It
-    /// cannot happen later than that.
+    /// A part ends once every holder is known to have ended, so each part begins with a free lock.
+    /// Two kinds of operation need care:
+    ///
+    /// - An acquisition that is still in flight carries over to the next part. That is sound even
+    ///   if its user already holds the lock, because no other user can have held it in between.
+    /// - An `End` that returns late or never is made to return when the next larger token is
+    ///   acquired, since it can't have taken effect any later.
     fn parts(&self) -> Vec<Vec<(usize, Event)>> {
         let mut parts = vec![Vec::new()];
         let mut asking = BTreeMap::new();
@@ -224,7 +231,7 @@ impl History {
                 Event::Return(Outcome::Ended) => {
                     let Some(token) = ending.iter().find(|(_, by)| **by == user).map(|(t, _)| *t)
                     else {
-                        // The return was added earlier.
+                        // We already inserted this return, when a larger token was acquired.
                         continue;
                     };
                     ending.remove(&token);
@@ -257,7 +264,8 @@ fn describe((user, event): &(usize, Event)) -> String {
     }
 }
 
-/// The shortest beginning that is not linearizable. Every longer one is not, either.
+/// Returns the shortest prefix of `events` that isn't linearizable. Bisection works because no
+/// longer prefix is linearizable either.
 fn shortest(
     events: &[(usize, Event)],
     is_good: impl Fn(&[(usize, Event)]) -> bool,
@@ -292,8 +300,14 @@ fn is_linearizable(events: &[(usize, Event)]) -> bool {
 mod tests {
     use super::*;
 
-    /// Parses a history. `1+`: user 1 begins to acquire. `1=7`: it gets token 7. `1=-`: it gives
-    /// up. `1?7`: it trusts token 7. `1~7`: it begins to end. `1.`: it has ended.
+    /// Parses a history from a script, whose words have these forms:
+    ///
+    /// - `1+`: user 1 begins to acquire.
+    /// - `1=7`: it gets token 7.
+    /// - `1=-`: it gives up.
+    /// - `1?7`: it trusts token 7.
+    /// - `1~7`: it begins to end its hold.
+    /// - `1.`: its hold has ended.
     pub(crate) fn history(script: &str) -> History {
         let mut history = History::default();
         for word in script.split_whitespace() {
@@ -319,7 +333,7 @@ mod tests {
             "1+ 2+ 1=7 1?7 3+ 1~7 2=8 1. 2?8 2~8 3=9 3?9 2.",
             // The first holder died at an unknown time, but before the second acquired the lock.
             "1+ 1=7 1?7 1~7 2+ 2=8 2?8 2~8 2. 3+ 3=11",
-            // The first holder noticed its loss late, but did not trust the lock meanwhile.
+            // The first holder noticed its loss late, but didn't trust the lock in the meantime.
             "1+ 2+ 1=7 1?7 1~7 2=8 2?8 1. 2?8 1+ 2~8 2. 1=9",
             "1+ 2+ 2=- 1=7 2+ 1~7 1. 2=-",
         ] {
@@ -334,13 +348,13 @@ mod tests {
             "1+ 2+ 1=7 2=8 1?7",
             // User 1 trusts the lock after its successor acquired it.
             "1+ 1=7 2+ 1~7 2=8 1. 1?7",
-            // The end begins only after the successor acquired the lock.
+            // User 1 only begins to end its hold after its successor acquired the lock.
             "1+ 1=7 2+ 2=8 1~7 1.",
             "1+ 1=7 1~7 1. 2+ 2=7",
             "1+ 1=7 1~7 1. 2+ 2=6",
             "1+ 1=7 1~7 2+ 2=6",
             "1+ 1=7 1~7 2+ 2=7",
-            // Both waited, but the first held the lock after the second had acquired it.
+            // Both users waited, but user 1 held the lock after user 2 had acquired it.
             "1+ 2+ 2=8 1=7 1~7 1.",
         ] {
             assert!(history(script).check().is_err(), "{script}");

@@ -1,34 +1,38 @@
-//! Histories of locks that several users may hold: semaphores and read-write locks.
+//! Checks histories of locks that several users can hold at once: semaphores and read-write locks.
 //!
-//! Every holder has some permits, and their sum stays within the limit. A read-write lock is a
-//! semaphore with a permit for every reader. A writer has all permits.
+//! Each holder has some permits, and their sum must stay within the limit. We treat a read-write
+//! lock as a semaphore in which a reader takes one permit and a writer takes them all.
 //!
-//! This check needs no search, because tokens give the order of entries. The best explanation lets
-//! each holder enter as late as possible: when its acquisition returns, or that of a larger token.
-//! Each holder leaves as early as possible: when it begins to end. In every other explanation the
-//! holders stay longer.
+//! No search is needed, because the tokens give the order in which holders entered. It's enough to
+//! check the linearization in which every hold is as short as possible:
+//!
+//! - A holder enters as late as it can, which is when its own acquisition or one with a larger
+//!   token returns.
+//! - A holder leaves as early as it can, which is when it calls `End`.
+//!
+//! In any other linearization, the holds are longer.
 
 use std::collections::BTreeMap;
 
 use super::{Event, History, NotLinearizable, Operation, Outcome, describe};
 
-/// One holder's stay, by event numbers.
+/// The span of one hold, as indices into the history's events.
 #[derive(Clone, Copy, Debug)]
 struct Stay {
     user: usize,
     permits: u32,
     asked: usize,
     told: usize,
-    /// `None` if it never began to leave.
+    /// `None` if the holder never called `End`.
     leaving: Option<usize>,
 }
 
 impl History {
-    /// Checks that a lock with `limit` permits can have this history. `permits` returns the number
-    /// of permits for each token.
+    /// Checks that a lock with `limit` permits could have produced this history. `permits` maps
+    /// each token to the number of permits that its holder took.
     ///
     /// # Errors
-    /// Returns the part that has no explanation.
+    /// Returns the part of the history that isn't linearizable.
     ///
     /// # Panics
     /// Panics if the history has a return without a call.
@@ -38,7 +42,8 @@ impl History {
         permits: impl Fn(u64) -> u32,
     ) -> Result<(), NotLinearizable> {
         let stays = self.stays(permits)?;
-        // Times before and after events. At equal times, holders leave first.
+        // Holders enter just before an event and leave just after one. On a tie, leaving sorts
+        // first.
         let mut turns: Vec<(usize, bool, u64)> = Vec::new();
         let mut latest = usize::MAX;
         for (token, stay) in stays.iter().rev() {
@@ -96,7 +101,7 @@ impl History {
         Ok(stays)
     }
 
-    /// The last relevant events up to this one.
+    /// Builds an error from the last relevant events up to and including index `place`.
     fn unexplained(&self, place: usize) -> NotLinearizable {
         let known = self.events.iter().take(place + 1).rev();
         let telling = known.filter(|(_, event)| {
@@ -108,7 +113,7 @@ impl History {
     }
 }
 
-/// Number of events to show.
+/// The maximum number of events to show in an error.
 const SHOWN: usize = 20;
 
 #[cfg(test)]
@@ -119,9 +124,10 @@ mod tests {
     fn as_many_as_there_are_permits_is_a_history_of_a_semaphore() {
         for script in [
             "1+ 2+ 1=7 2=8 1?7 2?8 1~7 1. 2?8 3+ 3=9 2~8 2. 3?9",
-            // The third user may enter when the first begins to leave, whenever that returns.
+            // User 3 may enter as soon as user 1 begins to leave, regardless of when that call
+            // returns.
             "1+ 2+ 3+ 1=7 2=8 1~7 3=9 3?9 1. 2?8",
-            // User 1's acquisition returned late. It had entered before the other two left.
+            // User 1's acquisition returned late, but it had entered before the other two left.
             "1+ 2+ 2=8 3+ 2~8 2. 3=9 1=7 1?7 3?9",
         ] {
             history(script).check_shared(2, |_| 1).unwrap();
@@ -154,7 +160,7 @@ mod tests {
         }
     }
 
-    /// With one permit, both checks must agree on any history of three users.
+    /// With one permit, `check` and `check_shared` must agree on any history of three users.
     #[test]
     #[ignore = "slow"]
     fn one_permit_is_a_lock() {
@@ -169,7 +175,8 @@ mod tests {
         assert!(counts.iter().all(|count| *count > 1000), "{counts:?}");
     }
 
-    /// A few random events, from a linear congruential generator (Knuth's constants for MMIX).
+    /// Generates a short random script, using a linear congruential generator (Knuth's MMIX
+    /// constants).
     fn script(seed: u64) -> String {
         let mut state = seed;
         let mut below = |most: u64| {
@@ -178,7 +185,7 @@ mod tests {
                 .wrapping_add(1_442_695_040_888_963_407);
             (state >> 33) % most
         };
-        // Each user's state: idle, acquiring, holding, ending.
+        // Each user's state (0 idle, 1 acquiring, 2 holding, 3 ending) and token.
         let mut doing = [(0, 0); 3];
         let (mut next, mut words) = (1, Vec::new());
         for _ in 0..10 {
@@ -188,7 +195,7 @@ mod tests {
                 (0, _) => ("+".to_owned(), (1, 0)),
                 (1, 0) => ("=-".to_owned(), (0, 0)),
                 (1, _) => {
-                    // Mostly the next token, sometimes one that was skipped.
+                    // Usually the next token, but sometimes one that was skipped.
                     next += 1 + below(2);
                     let token = next - below(3).min(1);
                     (format!("={token}"), (2, token))

@@ -1,17 +1,17 @@
-//! The worlds of fenced objects, and the mutants to find in them.
+//! The worlds and mutants that are checked for fenced objects.
 //!
-//! A world is a number of processes with a budget of faults, small enough to explore completely.
-//! Each mutant is paired with a world in which it must break an invariant. If it does not, the
-//! invariants are too weak or the world is too small.
+//! A *world* is a set of processes with a budget of faults, small enough to explore exhaustively. A
+//! *mutant* is a deliberate bug, paired with a world in which it must violate an invariant. If it
+//! doesn't, the invariants are too weak or the world is too small.
 
 use crate::fence::{FenceMutant, FenceWorld};
 
-/// A world without violations.
+/// A world in which every invariant must hold.
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) name: &'static str,
     pub(crate) world: FenceWorld,
-    /// Whether only `--deep` checks it.
+    /// Whether the world is checked only with `--deep`.
     pub(crate) deep: bool,
 }
 
@@ -27,7 +27,7 @@ const TWO_HOLDERS: FenceWorld = FenceWorld {
 const AMONG_UPDATES: FenceWorld = FenceWorld { updaters: 1, puts: 1, ..TWO_HOLDERS };
 const ON_S3: FenceWorld = FenceWorld { digests: true, ..TWO_HOLDERS };
 
-/// All worlds of fenced objects, the standard ones first.
+/// Returns all fence worlds, with the standard ones first.
 pub(crate) fn fence_worlds() -> Vec<Entry> {
     let entry = |name, world, deep| Entry { name, world, deep };
     let three = FenceWorld { holders: 3, puts: 1, sends: 1, faults: 0, ..TWO_HOLDERS };
@@ -42,7 +42,7 @@ pub(crate) fn fence_worlds() -> Vec<Entry> {
     ]
 }
 
-/// Every fence mutant, in a world that can show it.
+/// Returns every fence mutant, each in a world that can expose it.
 pub(crate) fn fence_mutants() -> Vec<(&'static str, FenceWorld)> {
     use FenceMutant as M;
     let with = |mutant, world| FenceWorld { mutant: Some(mutant), ..world };

@@ -1,36 +1,37 @@
-//! Explores a world with the `stateright` model checker, and defines what an exploration reports.
+//! Explores a world with the `stateright` model checker, and defines the report of an exploration.
 //!
-//! The search is breadth-first, so the first broken invariant comes with a shortest path to it, the
-//! counterexample. The report also says which interesting events occurred. The worlds of fenced
-//! objects are explored here. Those of locks have a search of their own, which gives the same
-//! report.
+//! The search is breadth-first, so the counterexample for the first violated invariant is a
+//! shortest path to it. The report also says which interesting events occurred.
+//!
+//! Only the worlds for fenced objects are explored here. The lock worlds have their own search,
+//! which produces the same kind of report.
 
 use std::fmt::Debug;
 use std::hash::Hash;
 
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
-/// Result of a check.
+/// The result of exploring one world.
 #[derive(Debug)]
 pub(crate) struct Checked {
-    /// Number of distinct states.
+    /// The number of distinct states visited.
     pub(crate) states: usize,
-    /// Events, each with 1 if it happened.
+    /// Each interesting event, with 1 if it occurred and 0 if it didn't.
     pub(crate) events: Vec<(&'static str, u64)>,
-    /// The shortest path to a broken invariant.
+    /// The shortest path to an invariant violation, if one was found.
     pub(crate) violation: Option<Counterexample>,
 }
 
-/// A path to a broken invariant.
+/// A path to a state that violates an invariant.
 #[derive(Debug)]
 pub(crate) struct Counterexample {
-    /// The invariant.
+    /// The description of the violated invariant.
     pub(crate) property: &'static str,
-    /// The steps of the path.
+    /// The steps from the initial state to the violation.
     pub(crate) steps: Vec<String>,
 }
 
-/// Explores a world breadth-first, and stops at the first broken invariant.
+/// Explores a world breadth-first, stopping at the first invariant violation.
 pub(crate) fn check_world<M>(world: &M) -> Checked
 where
     M: Model + Clone + Send + Sync + 'static,
@@ -45,8 +46,8 @@ where
     Checked { states, events: events.collect(), violation }
 }
 
-/// Returns the number of states, the shortest path to a broken invariant, and the events that
-/// happened.
+/// Returns the number of states, the shortest path to an invariant violation, and the events that
+/// occurred.
 fn explore<M>(world: M) -> (usize, Option<Counterexample>, Vec<&'static str>)
 where
     M: Model + Send + Sync + 'static,

@@ -1,9 +1,12 @@
-//! Fenced objects. Holders write one object with the shipped decisions of
-//! [`proto::protocol::fencing`], and each may pause at any time.
+//! A model of fenced objects. Several holders write to one object using the production logic in
+//! [`proto::protocol::fencing`], and any of them may freeze at any time.
 //!
-//! The model assumes the worst lock: a new holder may acquire it at any moment, and the old one
-//! learns nothing. It assumes only that tokens rise, and uses no clock. Any write may be applied
-//! with an answer, without one, long after its sender has read back, or never.
+//! The model assumes the worst possible lock: a new holder may acquire it at any moment, and the
+//! old holder is never told. The only guarantee is that tokens increase, and no clocks are
+//! involved.
+//!
+//! Any write may be applied and acknowledged, applied without a response, applied long after its
+//! sender has read the object back, or never applied.
 
 use std::collections::BTreeSet;
 
@@ -12,39 +15,39 @@ use proto::record::{FenceMetadata, WriteId};
 use proto::types::token::FencingToken;
 use stateright::{Model, Property};
 
-/// One bounded world.
+/// The bounds of one world to explore.
 #[derive(Clone, Debug)]
 pub(crate) struct FenceWorld {
-    /// Processes that acquire the lock, once each.
+    /// The number of processes that acquire the lock. Each acquires it once.
     pub(crate) holders: u8,
-    /// Processes that change the object without a lock.
+    /// The number of processes that modify the object without a lock.
     pub(crate) updaters: u8,
-    /// Writes of each holder.
+    /// The number of writes per holder.
     pub(crate) puts: u8,
-    /// Attempts of each write.
+    /// The number of attempts per write.
     pub(crate) sends: u8,
-    /// Writes of all processes that get no answer or have no effect.
+    /// How many writes, across all processes, may get no response or have no effect.
     pub(crate) faults: u8,
-    /// Whether ETags are digests of bodies, as on S3.
+    /// Whether an ETag is a digest of the body, as on S3.
     pub(crate) digests: bool,
-    /// The deliberate mistake.
+    /// The deliberate bug to inject, if any.
     pub(crate) mutant: Option<FenceMutant>,
 }
 
-/// A mistake that is easy to make.
+/// A deliberate bug, modelled on a mistake that is easy to make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FenceMutant {
     /// A holder writes without claiming the object first.
     ClaimSkipped,
-    /// A holder writes without a condition after its claim.
+    /// After its claim, a holder writes unconditionally.
     Unconditional,
-    /// Bodies have no padding, although ETags are digests.
+    /// Bodies aren't padded, even though ETags are digests.
     NoPadding,
-    /// A holder takes any foreign write as proof that its own was refused.
+    /// A holder treats any write by another process as proof that its own was refused.
     WriteIdsIgnored,
-    /// A holder takes every write without a clear answer as failed.
+    /// A holder treats every write without a conclusive response as failed.
     NoReadBack,
-    /// A process without a lock removes the token.
+    /// A process without a lock removes the object's token.
     TokenRemoved,
 }
 
@@ -54,7 +57,7 @@ type Tag = u8;
 struct Object {
     e_tag: ETag,
     metadata: FenceMetadata,
-    /// The tags of all writes that appended something.
+    /// The tags of all writes that have appended to the object.
     content: Vec<Tag>,
 }
 
@@ -69,9 +72,10 @@ struct Write {
     process: u8,
     tag: Tag,
     token: u8,
-    /// Whether it changes the content.
+    /// Whether the write changes the content, as opposed to only claiming the object.
     puts: bool,
-    /// The required version. The outer `None` means no condition, the inner one no object.
+    /// The precondition. `None` is an unconditional write, and `Some(None)` requires that the
+    /// object doesn't exist.
     condition: Option<Option<ETag>>,
     object: Object,
 }
@@ -79,15 +83,15 @@ struct Write {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     Idle,
-    /// Has a token, and has not read the object.
+    /// The process has a token, but hasn't read the object yet.
     Holding,
-    /// Is about to send this write. The number counts the remaining attempts.
+    /// The process is about to send this write, and has this many attempts left.
     Ready(Write, u8),
-    /// Waits for the answer.
+    /// The process is waiting for the response.
     Sent(Write, u8),
-    /// Has no clear answer, and must read back.
+    /// The process got no conclusive response, and must read the object back.
     Unclear(Write, u8),
-    /// Has claimed the object, and may write.
+    /// The process has claimed the object, and may write to it.
     Claimed(Object),
     Done,
 }
@@ -96,13 +100,13 @@ enum Phase {
 struct Process {
     token: u8,
     phase: Phase,
-    /// Remaining writes.
+    /// The number of writes that the process has left.
     puts: u8,
-    /// The object that the current write is based on.
+    /// The version of the object that the current write is based on.
     base: Option<Object>,
 }
 
-/// State of the world.
+/// One state of a fence world.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct State {
     object: Option<Object>,
@@ -111,7 +115,7 @@ pub(crate) struct State {
     tokens: u8,
     tags: u8,
     faults: u8,
-    /// The highest token with a successful claim.
+    /// The highest token whose claim has succeeded.
     highest_claimed: u8,
     acknowledged: BTreeSet<Tag>,
     reported_refused: BTreeSet<Tag>,
@@ -121,19 +125,19 @@ pub(crate) struct State {
     token_fell: bool,
 }
 
-/// One step.
+/// A transition between two states.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Acquire(u8),
     Read(u8),
     Send(u8),
-    /// A write reaches the store and is answered.
+    /// A write reaches the store, and its sender gets the response.
     Arrive(usize),
-    /// A write reaches the store, but its answer is lost.
+    /// A write reaches the store, but the response is lost.
     LandUnanswered(usize),
-    /// A write is lost.
+    /// A write is lost before it reaches the store.
     Lose(usize),
-    /// The sender times out, and its write may still be applied.
+    /// The sender times out, but its write may still be applied.
     TimeOut(u8),
     ReadBack(u8),
     Put(u8),
@@ -153,7 +157,7 @@ impl FenceWorld {
         Object { e_tag, metadata, content }
     }
 
-    /// The next action of a process that has read `found`.
+    /// Decides what process `number` does next, after its read has returned `found`.
     fn decide(&self, state: &mut State, number: u8, found: Option<Object>) {
         let holder = number < self.holders;
         let token = state.processes[usize::from(number)].token;
@@ -166,7 +170,7 @@ impl FenceWorld {
             }
             metadata
         } else if self.has(FenceMutant::ClaimSkipped) {
-            // Without a claim, the holder relies on what it has read.
+            // Without a claim, the holder relies on its read alone.
             state.highest_claimed = state.highest_claimed.max(token);
             next(metadata, fencing_token(token), write_id(tag))
         } else {
@@ -215,7 +219,7 @@ impl FenceWorld {
         process.phase = Phase::Ready(write, self.sends);
     }
 
-    /// The sender knows that its write has been applied and is still current.
+    /// Called when the sender learns that its write was applied and is still the current version.
     fn write_applied(&self, state: &mut State, write: &Write) {
         if write.puts {
             state.acknowledged.insert(write.tag);
@@ -223,7 +227,7 @@ impl FenceWorld {
         claimed(state, write.process, write.object.clone());
     }
 
-    /// The object contains neither the expected version nor this write.
+    /// Called when a read-back finds neither the expected version nor `write`.
     fn conflict(&self, state: &mut State, write: &Write, found: Option<Object>) {
         if !write.puts {
             return self.decide(state, write.process, found);
@@ -250,7 +254,7 @@ impl FenceWorld {
         process.phase = Phase::Done;
     }
 
-    /// Applies a write if its condition holds. Returns whether it did.
+    /// Applies `write` if its precondition holds, and returns whether it was applied.
     fn apply(&self, state: &mut State, write: &Write) -> bool {
         let there = state.object.as_ref().map(|object| &object.e_tag);
         if write.condition.as_ref().is_some_and(|condition| condition.as_ref() != there) {
@@ -299,7 +303,7 @@ impl FenceWorld {
             self.write_applied(state, &write);
         } else if there == expected && write.condition.is_some() {
             // The write may still be applied. The sender retries, or gives up without knowing the
-            // result.
+            // outcome.
             let process = &mut state.processes[usize::from(write.process)];
             process.phase = if sends > 0 { Phase::Ready(write, sends) } else { Phase::Done };
         } else {
@@ -434,7 +438,7 @@ impl Model for FenceWorld {
     }
 }
 
-/// A holder has claimed the object, and writes if it has writes left.
+/// Records a successful claim. The holder goes on to write if it has any writes left.
 fn claimed(state: &mut State, number: u8, object: Object) {
     let process = &mut state.processes[usize::from(number)];
     state.highest_claimed = state.highest_claimed.max(process.token);

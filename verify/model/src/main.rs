@@ -1,13 +1,17 @@
-//! Explores every order of events in small worlds, with the code that ships.
+//! A model checker that runs the production code through every interleaving of events in small
+//! worlds. A *world* is a few processes with a budget of faults.
 //!
-//! - [`locks`] runs the state machine of a record: locks, work that runs once, hand-offs, queues, breaks,
+//! - [`locks`] runs the record state machine, covering locks, `once`, hand-offs, queues, breaks,
 //!   quorums and pruning.
-//! - [`fence`] runs the functions of [`proto::protocol::fencing`] for fenced objects. It restates the
-//!   requests around those.
+//! - [`fence`] runs the functions in [`proto::protocol::fencing`] for fenced objects, and
+//!   reimplements the requests around them.
 //!
 //! # Use
-//! `cargo run --profile verify -p leaselock-model` checks the standard worlds, and that each mutant is found.
-//! `… -- --deep` checks larger worlds. `… -- WORD…` checks only worlds with one of the words in their name.
+//! `cargo run --profile verify -p leaselock-model` checks the standard worlds, and verifies that
+//! each mutant (a deliberate bug) is caught.
+//!
+//! - `… -- --deep` checks larger worlds.
+//! - `… -- WORD…` checks only the worlds whose names contain one of the words.
 
 mod catalogue;
 mod check;

@@ -1,4 +1,4 @@
-//! Builds the copy: once for the simulation, and once for all tests.
+//! Builds the mutated copy of the repository: once for the simulation, and once for all tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,10 +7,10 @@ use std::process::Command;
 
 use crate::Result;
 
-/// A copy of the repository, and what has been built in it.
+/// A copy of the repository, and the programs built in it.
 ///
-/// It has a target folder of its own. Cargo identifies a package by its path within the workspace, so
-/// in a common folder it would take the mutated library for the real one.
+/// The copy has its own target directory. Cargo identifies a package by its path within the
+/// workspace, so in a shared directory it would mistake the mutated library for the real one.
 pub(crate) struct Build {
     repository: PathBuf,
     copy: PathBuf,
@@ -19,7 +19,7 @@ pub(crate) struct Build {
 
 pub(crate) struct TestProgram {
     pub(crate) executable: PathBuf,
-    /// The folder in which Cargo would run it.
+    /// The working directory in which Cargo would run the program.
     pub(crate) package: PathBuf,
 }
 
@@ -38,12 +38,13 @@ impl Build {
 
     pub(crate) fn compile_simulation(&self) -> Result<()> {
         self.reuse_dependencies("target/verify")?;
-        // The alias has the flags with which those dependencies were built.
+        // Use the `sim` alias, which has the flags that the reused dependencies were built with.
         output_of(self.cargo().args(["sim", "--help"]))?;
         Ok(())
     }
 
-    /// Compiles these test programs, and on request the native parts of the two packages.
+    /// Compiles the given test programs. With `with_bindings`, also compiles the native parts of
+    /// the Python and Node.js packages.
     pub(crate) fn compile_tests(
         &mut self,
         programs: &BTreeSet<String>,
@@ -51,8 +52,8 @@ impl Build {
     ) -> Result<()> {
         self.reuse_dependencies("target/debug")?;
 
-        // The dependencies get the same features as in `./test`. For that there has to be a test among
-        // the targets, so we always build a small one.
+        // The dependencies must get the same features as in `./test`. That only happens if the
+        // targets include a test, so we always build a small one.
         let mut cargo = self.cargo();
         cargo.args(["build", "--workspace", "--features=leaselock-cli/test-clock"]);
         cargo.args(["--test=allocation", "--message-format=json-render-diagnostics"]);
@@ -99,10 +100,10 @@ impl Build {
     fn cargo(&self) -> Command {
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         cargo.current_dir(&self.copy).env("CARGO_TARGET_DIR", self.path("target"));
-        // The edited code would not pass clippy.
+        // The mutated code wouldn't pass clippy.
         cargo.env_remove("RUSTC_WORKSPACE_WRAPPER");
-        // `cargo run` has set these for us. The build script of ring watches them, so ring and all that
-        // depends on it would be compiled again.
+        // `cargo run` set these variables for this program. ring's build script watches them, so
+        // passing them on would recompile ring and everything that depends on it.
         for (name, _) in std::env::vars() {
             if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
                 cargo.env_remove(name);
@@ -111,8 +112,8 @@ impl Build {
         cargo
     }
 
-    /// Copies the dependencies that have been built in the repository. They keep their timestamps, so
-    /// that Cargo does not build them again.
+    /// Copies the dependencies that are already built in the repository. Timestamps are preserved
+    /// so that Cargo doesn't rebuild them.
     fn reuse_dependencies(&self, profile: &str) -> Result<()> {
         for folder in ["build", "deps", ".fingerprint"] {
             let from = self.repository.join(profile).join(folder);
@@ -147,7 +148,8 @@ fn output_of(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// The first string with this key in a message of Cargo. It must have no escaped characters.
+/// Returns the first string value for `key` in a JSON message from Cargo. The value must not
+/// contain escape sequences.
 fn json_string<'a>(message: &'a str, key: &str) -> Option<&'a str> {
     let (_, rest) = message.split_once(&format!("\"{key}\":\""))?;
     rest.split('"').next()

@@ -1,4 +1,4 @@
-//! Runs the simulation or a test, and reads its verdict.
+//! Runs the simulation or a test, and parses the verdict from its output.
 
 use std::fs::{self, File};
 use std::ops::Range;
@@ -8,28 +8,30 @@ use crate::Result;
 use crate::build::Build;
 use crate::edit::VARIABLE;
 
-/// After this time a check counts as hanging. The simulation gets a further second for five seeds.
+/// A check that runs for this long counts as hung. The simulation gets one extra second per five
+/// seeds.
 const TIME_LIMIT_SECONDS: u64 = 300;
 
-/// The exit code of `timeout` if the time is up.
+/// The exit code of the `timeout` command when the time limit is reached.
 const TIMED_OUT: i32 = 124;
 
-/// What has to catch a mutant. No emulator runs meanwhile, so a test must do without.
+/// The check that must catch a mutant. No emulators are running, so a test can't rely on one.
 #[derive(Clone, Copy)]
 pub(crate) enum Check {
-    /// The simulation. If it needs more than some hundred seeds for a mutant, rather name a test.
+    /// The simulation. If it needs more than a few hundred seeds to catch the mutant, prefer a
+    /// test.
     Simulation,
-    /// The simulation with `--only-each`, because its first seeds have no batches otherwise.
+    /// The simulation with `--only-each`. Without that option, its first seeds run no batches.
     SimulationOfEach,
-    /// The simulation, with this value for its option `--mutant`. Such a mutant has no edits.
+    /// The simulation, with this value for its `--mutant` option. Such a mutant has no edits.
     FaultyStore(&'static str),
-    /// A program of integration tests, and the full name of a test in it.
+    /// An integration test program, and the full name of a test in it.
     Rust(&'static str, &'static str),
-    /// The root file of a crate, and the full name of a unit test in that crate.
+    /// A crate's root file, and the full name of a unit test in that crate.
     Unit(&'static str, &'static str),
-    /// A file of `python/tests`, and a test in it.
+    /// A file in `python/tests`, and the name of a test in it.
     Python(&'static str, &'static str),
-    /// A file of `node/test`, and a test in it.
+    /// A file in `node/test`, and the name of a test in it.
     Node(&'static str, &'static str),
 }
 
@@ -41,7 +43,7 @@ pub(crate) enum Verdict {
 }
 
 impl Check {
-    /// The Rust test program that it needs.
+    /// Returns the Rust test program that this check needs, if any.
     pub(crate) fn test_program(self) -> Option<String> {
         match self {
             Self::Rust(program, _) => Some(program.to_owned()),
@@ -50,10 +52,11 @@ impl Check {
         }
     }
 
-    /// Runs the check with one mutant switched on, or with none. Only the simulation uses `seeds`.
+    /// Runs the check with `mutant` enabled, or with no mutant if it's `None`. Only the simulation
+    /// uses `seeds`.
     ///
     /// # Errors
-    /// The check has given no verdict, for example because it hangs or because there is no such test.
+    /// Fails if the check gives no verdict, for example because it hangs or the test doesn't exist.
     pub(crate) fn run(
         self,
         build: &Build,
@@ -69,7 +72,8 @@ impl Check {
             command.args(["--mutant", fault]);
         }
 
-        // With a pipe, we would also wait for any process that a failed test has left behind.
+        // Log to a file. With a pipe, we'd also wait for any process that a failed test left
+        // running.
         let logs = build.path("target/logs");
         fs::create_dir_all(&logs)?;
         let path = logs.join(log_name);
@@ -105,7 +109,8 @@ impl Check {
                 command
             }
             Self::Node(file, test) => {
-                // The pattern is a regular expression, in which a dot stands for any sign.
+                // The pattern is a regular expression, so replace punctuation with the `.`
+                // wildcard.
                 let pattern = test.replace(|sign: char| sign.is_ascii_punctuation(), ".");
                 let mut command = timeout(TIME_LIMIT_SECONDS);
                 command.current_dir(build.path("node"));
@@ -117,8 +122,8 @@ impl Check {
         Ok(command)
     }
 
-    /// The exit code is not enough. A runner may succeed because it has found no such test or has
-    /// skipped it, and may fail before it gets to the test.
+    /// Parses the verdict from the check's output. The exit code isn't enough: a runner may succeed
+    /// because it skipped the test or didn't find it, and may fail before it reaches the test.
     fn verdict(self, output: &str, has_succeeded: bool) -> Option<Verdict> {
         let (test, passed, failed) = match self {
             Self::Simulation | Self::SimulationOfEach | Self::FaultyStore(_) if has_succeeded => {
@@ -135,7 +140,8 @@ impl Check {
             Self::Node(_, test) => (test, "ok ", "not ok "),
         };
 
-        // Node.js reports the file as a test too, and a skipped test as "ok", with a remark at the end.
+        // Node.js also reports the file itself as a test, and reports a skipped test as "ok" with a
+        // trailing remark.
         let is_about_test = |line: &str| !matches!(self, Self::Node(..)) || line.ends_with(test);
         let says =
             |start| output.lines().any(|line| line.starts_with(start) && is_about_test(line));
@@ -147,7 +153,7 @@ impl Check {
     }
 }
 
-/// The name that the copy gives to the program with the unit tests of this crate.
+/// Returns the name that the copy gives to the unit test program of the crate at `root`.
 pub(crate) fn unit_test_program(root: &str) -> String {
     root.replace(['/', '.'], "_")
 }
@@ -160,7 +166,8 @@ fn rust_test(build: &Build, program: &str, test: &str) -> Result<Command> {
     Ok(command)
 }
 
-/// The start of a command that is ended after this time, together with its process group.
+/// Returns a `timeout` command, to which the caller appends a program. After `seconds`, the program
+/// and its process group are terminated.
 fn timeout(seconds: u64) -> Command {
     let mut command = Command::new("timeout");
     command.arg("--kill-after=10").arg(seconds.to_string());

@@ -1,24 +1,24 @@
-//! Puts mistakes into source code, each behind a switch.
+//! Injects bugs into source code, each behind a runtime switch.
 //!
-//! An edit finds its place by a quote, which must occur exactly once in its file. If the quote needs
-//! surrounding text to be unique, `«` and `»` mark the part that is meant. For example,
-//! `replace(file, "renewals: «entry.renewals»", "0")` gives
+//! An edit locates its target by quoting it, and the quote must occur exactly once in the file. If
+//! the quote needs surrounding text to be unique, mark the target itself with `«` and `»`. For
+//! example, `replace(file, "renewals: «entry.renewals»", "0")` produces:
 //!
 //! ```text
 //! renewals: (if SWITCH { 0 } else { entry.renewals })
 //! ```
 //!
-//! Edits only add text, so the code that runs without a mutant is always the original. Both branches
-//! are compiled, so they must have the same type.
+//! Edits only add text, so with no mutant enabled, the original code always runs. Both branches are
+//! compiled, so they must have the same type.
 
 use std::ops::Range;
 
 use crate::Result;
 
-/// The environment variable with the name of the mutant that is switched on.
+/// The environment variable that names the enabled mutant.
 ///
-/// It does not begin with `LEASELOCK_`, because tests remove such variables before they start the command.
-/// A test that clears the whole environment of a child cannot catch a mutant in that child.
+/// It has no `LEASELOCK_` prefix, because tests remove those variables before they start the CLI. A
+/// test that clears a child's entire environment can't catch a mutant in that child.
 pub(crate) const VARIABLE: &str = "MUTANT";
 
 pub(crate) struct Edit {
@@ -33,28 +33,29 @@ enum Change {
     Declare(&'static str),
 }
 
-/// The mutant evaluates `wrong` instead of the quoted expression, in Rust, Python or TypeScript.
+/// Makes the mutant evaluate `wrong` instead of the quoted expression. Works in Rust, Python and
+/// TypeScript.
 pub(crate) const fn replace(file: &'static str, quote: &'static str, wrong: &'static str) -> Edit {
     Edit { file, quote, change: Change::Replace(wrong) }
 }
 
-/// The mutant leaves out a statement of Rust, which is quoted without its semicolon.
+/// Makes the mutant skip a Rust statement. Quote the statement without its semicolon.
 pub(crate) const fn skip(file: &'static str, quote: &'static str) -> Edit {
     replace(file, quote, "()")
 }
 
-/// The mutant runs these statements of Rust before the quoted one.
+/// Makes the mutant run the Rust statements in `code` before the quoted statement.
 pub(crate) const fn insert(file: &'static str, quote: &'static str, code: &'static str) -> Edit {
     Edit { file, quote, change: Change::Insert(code) }
 }
 
-/// Puts something that another edit needs before the quote, such as a field or a `mut`. It has no
-/// switch, so it must not change any behaviour.
+/// Inserts `code` before the quote, to declare something that another edit needs, such as a field
+/// or a `mut`. It isn't behind a switch, so it must not change behaviour.
 pub(crate) const fn declare(file: &'static str, quote: &'static str, code: &'static str) -> Edit {
     Edit { file, quote, change: Change::Declare(code) }
 }
 
-/// Applies all edits of one file. Each comes with the name of its mutant.
+/// Applies all edits to one file's `source`. Each edit is paired with the name of its mutant.
 pub(crate) fn apply(source: &str, edits: &[(&str, &Edit)]) -> Result<String> {
     let mut located = Vec::new();
     for (mutant, edit) in edits {
@@ -110,8 +111,9 @@ impl Edit {
     }
 }
 
-/// An expression that says whether `mutant` is on. It reads the variable only once, because the
-/// simulation passes some switches millions of times.
+/// Returns a Rust expression that is true if `mutant` is enabled. The expression reads the
+/// environment variable only once, because the simulation evaluates some switches millions of
+/// times.
 fn rust_switch(mutant: &str) -> String {
     format!(
         "{{ static IS_ON: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| \

@@ -1,8 +1,8 @@
-//! Checks that the simulation and the tests catch mistakes.
+//! Mutation testing: checks that the simulation and the tests catch deliberate bugs.
 //!
-//! All mutants of the [`catalogue`] go into one copy of the repository, each behind a switch, so the
-//! copy has to be built only once. A mutant is caught if its check fails with that switch on, and
-//! passes with all switches off.
+//! All mutants in the [`catalogue`] are injected into a single copy of the repository, each behind
+//! its own switch, so the copy only has to be built once. A mutant is *caught* if its check fails
+//! with its switch on, and passes with all switches off.
 //!
 //! ```text
 //! ./test mutants                                    all mutants; installs pytest and Node.js first
@@ -10,8 +10,9 @@
 //! cargo run -p leaselock-mutants -- --seeds 50000   up to 50,000 seeds for each instead of 20,000
 //! ```
 //!
-//! It needs Linux. The copy is `target/mutants`, and its `target/logs` has the output of each check.
-//! To try another test on a mutant, run it in the copy with `MUTANT=NAME` in its environment.
+//! Requires Linux. The copy is in `target/mutants`, and each check's output is in the copy's
+//! `target/logs`. To try another test against a mutant, run the test in the copy with `MUTANT=NAME`
+//! in its environment.
 
 mod build;
 mod catalogue;
@@ -92,7 +93,7 @@ fn select(words: &[String]) -> Result<Vec<&'static Mutant>> {
     Ok(selected)
 }
 
-/// Updates the copy, and builds as much of it as the checks of these mutants need.
+/// Updates the copy, and builds only what the checks for `mutants` need.
 fn build_for(mutants: &[&Mutant], report: &mut Report) -> Result<Build> {
     let repository = repository()?;
     let copy = repository.join("target/mutants");
@@ -123,7 +124,7 @@ fn build_for(mutants: &[&Mutant], report: &mut Report) -> Result<Build> {
     Ok(build)
 }
 
-/// Returns how the mutant was caught, or an error if it was not.
+/// Runs the mutant's check. Returns how the mutant was caught, or an error if it wasn't.
 fn catch(mutant: &Mutant, build: &Build, seeds: u64) -> Result<String> {
     let log = format!("{}.log", mutant.name);
     match mutant.caught_by.run(build, Some(mutant.name), 0..seeds, &log)? {
@@ -139,7 +140,7 @@ fn catch(mutant: &Mutant, build: &Build, seeds: u64) -> Result<String> {
     }
 }
 
-/// Repeats the check without the mutant, because one that fails anyway has caught nothing.
+/// Reruns the check without the mutant, because a check that fails either way proves nothing.
 fn run_control(mutant: &Mutant, build: &Build, seeds: Range<u64>) -> Result<()> {
     let log = format!("{}.control.log", mutant.name);
     if mutant.caught_by.run(build, None, seeds, &log)? != Verdict::Passed {
@@ -153,7 +154,7 @@ fn repository() -> Result<PathBuf> {
     Ok(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize()?)
 }
 
-/// Prints lines, each with the processor time that has been used since the one before.
+/// Prints progress lines, each with the CPU time used since the previous line.
 struct Report {
     reported_seconds: f64,
 }
@@ -167,7 +168,7 @@ impl Report {
     }
 }
 
-/// The processor time of all child processes that have ended: see `proc_pid_stat(5)`.
+/// Returns the CPU time of all child processes that have exited. See `proc_pid_stat(5)`.
 fn seconds_of_children() -> Result<f64> {
     const TICKS_PER_SECOND: f64 = 100.0;
 

@@ -1,4 +1,4 @@
-//! Makes the copy of the repository that contains all mutants.
+//! Creates the copy of the repository that contains all mutants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use crate::check::{Check, unit_test_program};
 use crate::{Result, catalogue, edit};
 
-/// What tools leave among the sources. We neither copy these, nor remove them from the copy.
+/// Directories that tools leave in the source tree. We neither copy them nor remove them from the
+/// copy.
 const IGNORED: &[&str] =
     &[".git", ".local", ".venv", "__pycache__", "dist", "node_modules", "target"];
 
-/// The new contents of files, by the paths of their originals.
+/// The edited contents of each file, keyed by the original's path.
 type EditedFiles = BTreeMap<PathBuf, String>;
 
 /// Creates the copy, or brings it up to date.
@@ -39,8 +40,9 @@ fn apply_catalogue(repository: &Path) -> Result<EditedFiles> {
     Ok(edited)
 }
 
-/// Declares the unit tests that mutants name as test programs, which `--test` can select. `--lib`
-/// would build those of all packages, and `--package` would change the features of the dependencies.
+/// Declares the unit tests that mutants name as `[[test]]` targets, so that `--test` can select
+/// them. `--lib` would build the unit tests of all packages, and `--package` would change the
+/// dependencies' features.
 fn add_unit_test_programs(repository: &Path, edited: &mut EditedFiles) -> Result<()> {
     for mutant in catalogue::all() {
         let Check::Unit(root, _) = mutant.caught_by else { continue };
@@ -60,7 +62,8 @@ fn mirror(from: &Path, to: &Path, edited: &EditedFiles) -> Result<()> {
             Some(text) => text.clone().into_bytes(),
             None => fs::read(from)?,
         };
-        // Cargo goes by modification times, so it would compile an unchanged file again.
+        // Don't rewrite an unchanged file. Cargo compares modification times, and would recompile
+        // it.
         if !fs::read(to).is_ok_and(|old| old == content) {
             fs::write(to, content)?;
             fs::set_permissions(to, from.metadata()?.permissions())?;

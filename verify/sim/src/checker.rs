@@ -1,8 +1,12 @@
-//! The checker. It sees every write that is applied and everything that users observe, and checks
-//! what `docs/internals/protocol.md` promises. It relies only on facts: the objects on the store,
-//! the status of guards, and the true time.
+//! Checks a simulated run against the guarantees in `docs/internals/protocol.md`.
 //!
-//! [`ledger`] has what it remembers. Each of the other modules checks one group of promises.
+//! The checker sees every applied write and everything that users observe. It relies only on facts:
+//! the objects in the store, the status of each guard, and the true time.
+//!
+//! [`ledger`] holds the checker's state. Each of the other modules checks one group of guarantees.
+//! In those modules, a *user* is a simulated task that calls the library, and a *call* is one
+//! attempt by a user to acquire a lock or run some work. Other terms are defined in the vocabulary
+//! in `ARCHITECTURE.md`.
 
 mod attempts;
 mod batch;
@@ -48,12 +52,12 @@ pub(crate) use ledger::keys::RunFacts;
 pub(crate) use ledger::users::{Claim, HandoffGroup, Mode, Observer, Outcome, Writer};
 pub(crate) use summary::summary;
 
-/// A broken promise.
+/// A guarantee that was broken during a run.
 #[derive(Clone, Debug)]
 pub struct Violation {
-    /// Time since the beginning.
+    /// Time since the start of the run.
     pub at: Duration,
-    /// The promise.
+    /// The guarantee that was broken.
     pub promise: &'static str,
     /// Details of the violation.
     pub what: String,
@@ -74,7 +78,7 @@ pub(crate) struct Checker {
     counts: Counts,
     ttl: Duration,
     round_trip: Duration,
-    /// True time in seconds that one second of the slowest clock takes.
+    /// How many seconds of true time pass during one second on the slowest clock.
     slow_second: f64,
     records: bool,
     users: usize,
@@ -82,11 +86,11 @@ pub(crate) struct Checker {
     batch: TrackedBatch,
     table: Table,
     tickets: Tickets,
-    /// Whether no request of the run has a fault, and all its clocks agree.
+    /// Whether the run is *calm*: no request has a fault, and all clocks agree.
     is_calm: bool,
     listings_tell_ages: bool,
     answers_have_dates: bool,
-    /// The length of a period, if the work of the keys has a schedule.
+    /// The period length, if the keys' work runs on a schedule.
     period: Option<Duration>,
 }
 
@@ -127,7 +131,7 @@ impl Checker {
         self.violation.as_ref()
     }
 
-    /// Records a violation. Only the first one counts.
+    /// Records a violation. Only the first one in a run is kept.
     pub(crate) fn violate(
         &mut self,
         at: Time,
@@ -143,19 +147,20 @@ impl Checker {
         std::mem::take(&mut self.counts)
     }
 
-    /// Drops all guards. They own clocks, which own the world, which owns the checker.
+    /// Drops all guards to break a reference cycle: guards own clocks, clocks own the world, and
+    /// the world owns the checker.
     pub(crate) fn forget_guards(&mut self) {
         self.guards.clear();
         self.batch.attempts.clear();
     }
 
-    /// Returns a number for a new user.
+    /// Allocates a number for a new user.
     pub(crate) fn new_user(&mut self) -> usize {
         self.users += 1;
         self.users
     }
 
-    /// Checks all histories at the end of the run.
+    /// Checks that each lock's history is linearizable. Called at the end of the run.
     pub(crate) fn check_histories(&mut self, now: Time) {
         if !self.records {
             return;
@@ -173,7 +178,7 @@ impl Checker {
         }
     }
 
-    /// A person has deleted a record.
+    /// Called when a lock's record is deleted by hand.
     pub(crate) fn deleted(&mut self, now: Time, lock: usize) {
         let tracked = &mut self.locks[lock];
         let record = tracked.record.take();
@@ -191,8 +196,8 @@ impl Checker {
         }
     }
 
-    /// Whether this create is older than the record's last deletion by a person. It may carry a token
-    /// that is too small, which is the documented limit of guarantee 2.
+    /// Whether `operation` is a create that was sent before the record was last deleted by hand.
+    /// Such a create may carry too small a token, which is the documented limit of guarantee 2.
     pub(crate) fn is_from_before_a_deletion(&self, operation: &Operation, sent: Time) -> bool {
         let Operation::Put { key, mode, .. } = operation else { return false };
         let tracked = self.locks.iter().find(|tracked| tracked.key == key.as_ref());

@@ -1,15 +1,15 @@
 //! The simulated clocks of one process.
 //!
-//! The simulation has one true time, which no process can read. A [`ClockControl`] derives a
-//! monotonic clock and a wall clock from it, with their own rate and offsets. The first can be
-//! frozen and the second can jump.
+//! The simulation has a single *true time*, which no process can read. From it, a [`ClockControl`]
+//! derives a monotonic clock and a wall clock, with their own rate and offsets. The monotonic clock
+//! can be frozen, and the wall clock can jump.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading, WallTime};
 
-/// True time, since the simulation began.
+/// True time since the start of the simulation.
 pub(crate) type Time = Duration;
 
 /// True wall-clock time at the start of every simulation, in microseconds.
@@ -18,7 +18,7 @@ pub(crate) const EPOCH: i64 = 1_795_000_000_000_000;
 /// A clock rate, in parts per million of the true rate.
 pub(crate) type Rate = u64;
 
-/// How far a clock of this `rate` advances while `passed` elapses.
+/// Returns how far a clock running at `rate` advances during `passed`.
 pub(crate) fn scaled(passed: Duration, rate: Rate) -> Duration {
     Duration::from_nanos((passed.as_nanos() * u128::from(rate) / 1_000_000) as u64)
 }
@@ -55,13 +55,15 @@ impl ClockControl {
         ClockReading { boot: self.boot(now), wall: self.wall(now) }
     }
 
-    /// The true time at which the monotonic clock shows `boot`, if nothing stops it.
+    /// Returns the true time at which the monotonic clock will show `boot`, unless it's frozen
+    /// first.
     pub(crate) fn true_time_of(&self, boot: BootTime) -> Time {
         let left = boot.since_origin().saturating_sub(self.boot).as_nanos() * 1_000_000;
         self.boot_from + Duration::from_nanos(left.div_ceil(u128::from(self.rate)) as u64)
     }
 
-    /// How far these clocks advance in `passed` of true time, if nothing stops or sets them.
+    /// Returns how far these clocks advance during `passed` of true time, ignoring freezes and
+    /// jumps.
     pub(crate) fn measure(&self, passed: Duration) -> Duration {
         scaled(passed, self.rate)
     }
@@ -79,7 +81,7 @@ impl ClockControl {
         }
     }
 
-    /// Sets the wall clock.
+    /// Moves the wall clock forwards or backwards by `micros`.
     pub(crate) fn jump(&mut self, micros: i64) {
         self.wall += micros;
     }
@@ -90,8 +92,8 @@ thread_local! {
     static FIXED_READING: Cell<Option<ClockReading>> = const { Cell::new(None) };
 }
 
-/// Calls `work` while every clock returns `reading`. The checker needs this: it has locked the
-/// world, and a clock would wait for that lock.
+/// Calls `work` with every clock fixed at `reading`. The checker needs this because it holds the
+/// world's mutex, so a normal clock read would deadlock.
 pub(crate) fn with_fixed_reading<T>(reading: ClockReading, work: impl FnOnce() -> T) -> T {
     FIXED_READING.set(Some(reading));
     let result = work();
@@ -99,7 +101,7 @@ pub(crate) fn with_fixed_reading<T>(reading: ClockReading, work: impl FnOnce() -
     result
 }
 
-/// The reading of the [`with_fixed_reading`] that is running, if one is.
+/// Returns the fixed reading, if called from inside [`with_fixed_reading`].
 pub(crate) fn fixed_reading() -> Option<ClockReading> {
     FIXED_READING.get()
 }

@@ -1,4 +1,4 @@
-//! How the real clouds date their answers. docs/internals/clouds.md has the sources.
+//! Models how the real clouds date their responses. See docs/internals/clouds.md for sources.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ impl Cloud {
         self == Self::S3
     }
 
-    /// How far the clock that dates an answer is behind the one that dates objects.
+    /// Returns how far a response's date lags the clock that timestamps objects.
     pub(crate) fn date_lag(self, is_success: bool, rng: &mut SmallRng) -> Duration {
         match self {
             Self::S3 if !is_success => SECOND + rng.up_to(SECOND),

@@ -1,7 +1,7 @@
 //! Counts how often each kind of event happens, to show what the runs have exercised.
 //!
 //! The simulation adds its own events to [`Counts`] by name. A [`Meter`] receives the library's
-//! metrics and turns their counters into such counts too.
+//! metrics, and converts their counters to `Counts` as well.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -34,12 +34,12 @@ impl Counts {
         }
     }
 
-    /// The count of one event.
+    /// Returns the count for one event.
     pub fn get(&self, what: &str) -> u64 {
         self.0.get(what).copied().unwrap_or(0)
     }
 
-    /// All counters, by name.
+    /// Iterates over all counters in name order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, u64)> {
         self.0.iter().map(|(what, times)| (what.as_str(), *times))
     }

@@ -1,8 +1,8 @@
 //! The queue of future events, which drives the simulation.
 //!
-//! A run takes the earliest event, sets the true time to that of the event, and handles it, which
-//! usually schedules more. Events of the same instant keep the order in which they were added, so
-//! that a seed always gives the same run.
+//! A run repeatedly pops the earliest event, advances the true time to it, and handles it, which
+//! usually schedules more events. Simultaneous events keep their insertion order, so a seed always
+//! produces the same run.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -15,27 +15,27 @@ use crate::objects::DatedReply;
 /// Something that happens at one instant.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// A sleeper of this process may be due.
+    /// One of this process's timers may be due.
     Wake(usize),
     /// A request, or a duplicate of it, reaches the store.
     Arrive { request: u64, copy: usize },
-    /// An answer reaches the process that sent the request.
+    /// A response reaches the process that sent the request.
     Answer { request: u64, reply: DatedReply },
     /// A scheduled fault.
     Fault(usize),
-    /// A paused process of this incarnation resumes.
+    /// A paused process resumes, if it's still the same incarnation.
     Resume { process: usize, incarnation: u32 },
-    /// A process starts again.
+    /// A process restarts.
     Start(usize),
-    /// The checker checks a promise.
+    /// A scheduled check is due.
     Check(Check),
     /// All faults end.
     FaultsEnd,
-    /// All users must have finished.
+    /// The deadline for all users to finish.
     End,
 }
 
-/// Events by time. Those of one instant keep the order in which they were added.
+/// A queue of events, ordered by time and then by insertion.
 #[derive(Debug, Default)]
 pub(crate) struct Events {
     queue: BinaryHeap<Reverse<Entry>>,
@@ -59,7 +59,7 @@ impl Events {
         self.queue.pop().map(|Reverse(entry)| (entry.at, entry.event))
     }
 
-    /// Lets every message arrive by `latest`, and drops all later faults.
+    /// Makes every message arrive by `latest`, and drops all remaining faults.
     pub(crate) fn hurry(&mut self, latest: Time) {
         let mut entries = std::mem::take(&mut self.queue).into_vec();
         entries.sort_unstable();
@@ -96,31 +96,32 @@ impl Ord for Entry {
     }
 }
 
-/// A check that is due later.
+/// A check that is scheduled for later.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Check {
-    /// No process may have left this acquisition's entry behind.
+    /// This acquisition's entry must not have been left behind.
     Orphan { lock: usize, id: HolderId },
-    /// A contender must have replaced the entry of a dead holder, or taken a free lock.
+    /// A contender must have replaced a dead holder's entry, or taken a free lock.
     Successor(Vacancy),
-    /// This call must have returned, because its wait is over, unless it may still pause for a
-    /// priority ticket.
+    /// This call's wait is over, so it must have returned, unless it may still pause for a priority
+    /// ticket.
     Return { call: usize, may_pause: bool },
-    /// No process may keep this ticket without need.
+    /// No process may keep this ticket without needing it.
     Ticket(HolderId),
 }
 
-/// A lock that nobody uses, so that a waiter should get it.
+/// An unused lock, which a waiter should acquire.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Vacancy {
     pub(crate) lock: usize,
-    /// When its holder died or released it.
+    /// When the holder died or released the lock.
     pub(crate) since: Time,
-    /// Whether its holder has died.
+    /// Whether the holder died.
     pub(crate) is_takeover: bool,
-    /// When it has to be taken, unless other waiters hold up the queue.
+    /// The deadline for acquiring the lock, unless other waiters hold up the queue.
     pub(crate) due: Time,
-    /// A shared lease that is still trusted, although an operator has freed the lock at once. The
-    /// other users of its group wait in memory behind it, until it learns of the break.
+    /// A shared lease that is still trusted, although an operator has freed the lock immediately.
+    /// The other users in its hand-off group wait behind it in memory until its holder learns of
+    /// the break.
     pub(crate) unaware: Option<HolderId>,
 }

@@ -1,9 +1,10 @@
-//! The host of each process: its clocks, its timers, and whether the process runs, is paused or is
+//! The host of each process: its clocks, its timers, and whether the process is running, paused or
 //! dead.
 //!
-//! A host outlives the crashes of its process, and numbers each start as a new incarnation, so that
-//! answers for an earlier one are dropped. It also remembers when it was last disturbed, because
-//! the checker excuses missed deadlines around that time.
+//! A host outlives its process's crashes. Each start gets a new *incarnation* number, so that
+//! responses meant for an earlier incarnation can be dropped. The host also records when it was
+//! last *disturbed* (by a pause, clock change or freeze), because the checker excuses missed
+//! deadlines around that time.
 
 use std::collections::BTreeMap;
 use std::task::Waker;
@@ -22,30 +23,34 @@ pub(crate) struct Host {
     pub(crate) clock: ClockControl,
     pub(crate) state: State,
     pub(crate) incarnation: u32,
-    /// Until this time the process may miss deadlines, because of a slow or faulty network.
+    /// Until this time, a slow or faulty network excuses the process for missing deadlines.
     pub(crate) late_until: Time,
-    /// How long that lasts after such a request. "A request times out [...] after TTL/6 at the latest."
+    /// How far a slow or faulty request extends `late_until`. A request times out after TTL/6 at
+    /// the latest.
     pub(crate) recovery: Duration,
-    /// When a fault last hit one of its requests. A request that is only slow has none.
+    /// When a fault last hit one of this host's requests. A request that is merely slow doesn't
+    /// count.
     pub(crate) faulty_at: Option<Time>,
-    /// Its longest round trip without a fault.
+    /// The host's longest round trip without a fault.
     pub(crate) round_trip: Duration,
-    /// When it first began to check the store, and until when it may wait for a check.
+    /// When the host first started the store check. It may be waiting for a check until
+    /// `checks_until`.
     pub(crate) check_began: Option<Time>,
     pub(crate) checks_until: Time,
-    /// When it last took part in a check, or asked for the result of another process's.
+    /// When the host last took part in a store check, or asked for the result of another process's
+    /// check.
     pub(crate) asked_for_check: Option<Time>,
-    /// The last pause, clock change or freeze.
+    /// The time of the last pause, clock change or freeze.
     pub(crate) disturbed_at: Option<Time>,
-    /// Whether the store has denied it a request other than a listing or a deletion.
+    /// Whether the store has denied this host any request other than a listing or a delete.
     pub(crate) was_denied: bool,
-    /// Users that have not finished.
+    /// How many users haven't finished yet.
     pub(crate) users: usize,
     /// Whether the process is shutting down.
     pub(crate) shutting_down: bool,
-    /// Whether it has shut down.
+    /// Whether the process has finished shutting down.
     pub(crate) shut_down: bool,
-    /// Delay before it starts again after a shutdown.
+    /// The delay before the process restarts after a shutdown.
     pub(crate) restart: Option<Duration>,
     pub(crate) sleepers: BTreeMap<(BootTime, u64), Waker>,
     pub(crate) next_sleeper: u64,
@@ -64,7 +69,7 @@ pub(crate) enum State {
 }
 
 impl Host {
-    /// Until when a fault of the host or of its network excuses the process.
+    /// Returns the time until which the process is excused by a host or network fault.
     pub(crate) fn troubled_until(&self) -> Time {
         self.late_until.max(self.disturbed_at.unwrap_or_default())
     }

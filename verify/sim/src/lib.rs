@@ -1,36 +1,37 @@
-//! Simulates the whole library, as it ships, in virtual time.
+//! Simulates the whole library, exactly as it ships, in virtual time.
 //!
-//! A few processes contend for a few locks on one store, or share a batch of `each`.
-//! Each process has its own clocks, with their own rates and times. The store answers late, twice,
-//! wrongly or not at all. Processes crash, pause and freeze. People delete records, operators break
-//! leases and forget keys, and pruners delete old records.
+//! A few processes contend for a few locks in one store, or share an `each` batch. Each process has
+//! its own clocks, with their own rates and offsets. The store responds late, twice, wrongly or not
+//! at all. Processes crash, pause and freeze. Records are deleted by hand, operators break leases
+//! and forget keys, and pruners delete old records. A checker observes all of this, and checks the
+//! guarantees in `docs/internals/protocol.md`.
 //!
-//! The seed determines everything: the same seed gives the same run to the last event. That needs a
-//! build with `--cfg tokio_unstable`, as `cargo sim` makes it, because tokio has random choices of
-//! its own. A checker sees everything and checks what `docs/internals/protocol.md` promises.
+//! Runs are deterministic: the same seed gives the same run, down to the last event. This requires
+//! building with `--cfg tokio_unstable`, as `cargo sim` does, because tokio makes random choices of
+//! its own.
 //!
-//! **Clock rates.** The promise holds while rates differ by less than 13 %. A run draws a slowest
-//! rate from 0.92 to 0.956. Its fastest rate is 1.13 times that, so at most 1.08. The clocks of the
-//! store and of all processes run between the two, often at the ends. [`Options::rates_beyond`]
-//! allows 0.92 and 1.08 together. That is outside the promise, and the checker must then find
-//! overlaps.
+//! **Clock rates.** The guarantees hold as long as clock rates differ by less than 13 %. Each run
+//! draws a slowest rate between 0.92 and 0.956. Its fastest rate is 1.13 times that, so at most
+//! 1.08. The store's clock and all process clocks run at rates in this range, often at its ends.
+//! [`Options::rates_beyond`] allows 0.92 and 1.08 in the same run. That's outside the guarantees,
+//! so the checker must then find overlapping holders.
 //!
 //! # Layers
 //!
 //! Each module imports only those below it, which `tests/it/architecture.rs` checks.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! | --- | --- |
-//! | `shrink`, `report`, `svg` | what is made of the outcomes of runs |
+//! | `shrink`, `report`, `svg` | shrinking, reporting and drawing the outcomes of runs |
 //! | `sim` | the main loop of one run |
 //! | `workload` | the users, operators and pruners, which call the library |
-//! | `process` | a runtime, and the clock and the store that the library gets in it |
-//! | `world` | what all processes share: it moves time on, carries requests and applies faults |
-//! | `checker` | the promises. It is told what happens, and cannot reach the world |
+//! | `process` | a process's runtime, and the clock and store that the library uses in it |
+//! | `world` | state shared by all processes; advances time, carries requests and applies faults |
+//! | `checker` | checks the guarantees; is told what happens, but can't access the world |
 //! | `events`, `host`, `objects`, `trace`, `counts` | the parts of the world, as plain data |
-//! | `plan` | all that is drawn from the seed before a run begins, with its faults |
-//! | `cloud` | how the real clouds date their answers |
-//! | `clock`, `rng`, `options` | times, random numbers, and the options of a run |
+//! | `plan` | everything drawn from the seed before a run begins, including its faults |
+//! | `cloud` | how the real clouds date their responses |
+//! | `clock`, `rng`, `options` | time, random numbers, and a run's options |
 //!
 //! # Example
 //!

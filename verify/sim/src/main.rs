@@ -1,7 +1,8 @@
-//! The command that runs the simulation. `verify/README.md` shows how to use it.
+//! The simulation's command-line program. See `verify/README.md` for usage.
 //!
-//! With `--seeds` it runs many seeds on several threads, prints what happened in them, and shrinks
-//! the first one that failed. With `--seed` it replays one run, and prints and draws its timeline.
+//! With `--seeds`, it runs many seeds on several threads, prints their event counts, and shrinks
+//! the first seed that failed. With `--seed`, it replays one run, and prints and draws the
+//! timeline.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,22 +16,22 @@ use std::time::{Duration, Instant};
 use clap::{Parser, ValueEnum};
 use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink, table};
 
-/// The check of a history recurses once for each event, and steady traffic has thousands in a row.
+/// The history check recurses once per event, and steady traffic produces thousands in a row.
 const STACK_SIZE: usize = 256 << 20;
 
-/// Simulates the library in virtual time, with faults, and checks its promises
+/// Simulates the library in virtual time, with faults, and checks its guarantees
 #[derive(Debug, Parser)]
 struct Arguments {
     /// How many seeds to run
     #[arg(long, default_value_t = STANDARD)]
     seeds: u64,
-    /// First seed
+    /// First seed to run
     #[arg(long, default_value_t = 0)]
     from: u64,
     /// Runs only this seed and prints its timeline
     #[arg(long)]
     seed: Option<u64>,
-    /// Applies only these faults of the seed, by number
+    /// Applies only the seed's faults with these numbers
     #[arg(long, value_delimiter = ',', requires = "seed", num_args = 0..)]
     keep: Option<Vec<usize>>,
     /// Number of threads
@@ -39,10 +40,10 @@ struct Arguments {
     /// Lets clock rates differ by more than the protocol tolerates
     #[arg(long)]
     rates_beyond: bool,
-    /// Gives every seed a batch of `each` as its work
+    /// Runs an `each` batch in every seed
     #[arg(long)]
     only_each: bool,
-    /// Breaks the store in this way
+    /// Makes the store misbehave in this way
     #[arg(long, value_enum)]
     mutant: Option<StoreFault>,
     /// Stops at the first violation and prints only its seed
@@ -54,7 +55,7 @@ struct Arguments {
     /// Checks the histories of every Nth seed only
     #[arg(long, default_value_t = 1)]
     histories_of: u64,
-    /// File for the drawing [default: target/sim-SEED.svg]
+    /// Where to write the timeline drawing [default: target/sim-SEED.svg]
     #[arg(long)]
     svg: Option<PathBuf>,
 }
@@ -66,7 +67,7 @@ enum StoreFault {
     PlainDelete,
 }
 
-/// This many seeds show every event that must happen sometimes.
+/// Enough seeds for every required event to occur (see [`missing`]).
 const STANDARD: u64 = 5000;
 
 fn main() -> ExitCode {
@@ -77,7 +78,7 @@ fn main() -> ExitCode {
              Use `cargo sim`. If you set RUSTFLAGS, add `--cfg tokio_unstable` to it."
         );
     }
-    // A panic is a violation, and is reported as one.
+    // Silence the panic hook, because a panic is reported as a violation.
     std::panic::set_hook(Box::new(|_| {}));
     match arguments.seed {
         Some(seed) => one(seed, &arguments),
@@ -112,7 +113,7 @@ fn one(seed: u64, arguments: &Arguments) -> ExitCode {
     }
 }
 
-/// Prints and draws a run.
+/// Prints a run's timeline, and draws it as an SVG file.
 fn show(outcome: &Outcome, arguments: &Arguments) {
     let Some(timeline) = &outcome.timeline else { return };
     print!("{timeline}");
@@ -133,15 +134,15 @@ fn show(outcome: &Outcome, arguments: &Arguments) {
     }
 }
 
-/// Sum of many runs.
+/// Totals over many runs.
 #[derive(Default)]
 struct Sum {
     counts: Counts,
     events: u64,
     done: u64,
-    /// Combined digest of all traces. Their order does not matter.
+    /// The combined digest of all traces, independent of their order.
     digest: u64,
-    /// Violations by seed, so that the first does not depend on the threads.
+    /// Failed runs, sorted by seed so that the first one doesn't depend on thread scheduling.
     failed: BTreeMap<u64, Outcome>,
 }
 
@@ -156,7 +157,7 @@ fn many(arguments: &Arguments) -> ExitCode {
             return ExitCode::SUCCESS;
         }
         println!("never happened: {}", missing.join(", "));
-        // Few seeds cannot show everything.
+        // A short run can't be expected to cover every event.
         return if sum.done < STANDARD { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     };
     if arguments.until_violation {
@@ -172,7 +173,7 @@ fn many(arguments: &Arguments) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Shrinks the fault schedule of a failed run and prints what is left.
+/// Shrinks a failed run's fault schedule, and prints the result.
 fn explain(outcome: &Outcome, arguments: &Arguments) {
     let shrunk = shrink(outcome, &options(arguments));
     show(&shrunk.outcome, arguments);
@@ -214,7 +215,7 @@ fn run_all(arguments: &Arguments, options: &Options) -> Sum {
                     sum.done += 1;
                     sum.digest ^= outcome.trace.rotate_left((seed % 64) as u32);
                     if let Some(violation) = &outcome.violation {
-                        // A long run should not keep this to itself until its end.
+                        // Report it now, rather than only at the end of a long run.
                         if !arguments.until_violation {
                             eprintln!("found seed {seed}: {violation}");
                         }

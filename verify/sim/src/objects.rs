@@ -1,8 +1,8 @@
-//! The simulated object store itself: a map of objects with conditional writes.
+//! The simulated object store: a map of objects with conditional writes.
 //!
-//! It executes a request at once when that arrives, and dates objects by its own clock. Delays,
-//! losses and duplicates belong to the network, in `world::wire`. The store is correct unless a [`Mutant`]
-//! breaks it on purpose.
+//! The store executes each request as soon as it arrives, and timestamps objects with its own
+//! clock. Delays, losses and duplicates are the network's job (see `world::wire`). The store
+//! behaves correctly unless a [`Mutant`] breaks it on purpose.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -28,25 +28,25 @@ pub(crate) enum Operation {
     List { prefix: String },
 }
 
-/// Answer of the store, or a failure.
+/// The store's response to a request, or an error.
 pub(crate) type Reply = Result<Answer, Error>;
 
-/// A reply as it reaches its process.
+/// A reply as the process receives it, with its `Date` header.
 #[derive(Debug)]
 pub(crate) struct DatedReply {
     pub(crate) reply: Reply,
-    /// `None` if the store sends no dates, or if the reply is not the store's.
+    /// `None` if the store doesn't send dates, or if the reply didn't come from the store.
     pub(crate) date: Option<WallTime>,
 }
 
 impl DatedReply {
-    /// A failure that the network or the client has made.
+    /// Creates a failure that comes from the network or the client, rather than the store.
     pub(crate) fn failed(how: Failure, key: &str) -> Self {
         Self { reply: Err(failure(how, &key.into())), date: None }
     }
 }
 
-/// Answer to a request that succeeded.
+/// The response to a successful request.
 #[derive(Clone, Debug)]
 pub(crate) enum Answer {
     Written { e_tag: String },
@@ -55,25 +55,25 @@ pub(crate) enum Answer {
     Listed(Vec<ObjectMeta>),
 }
 
-/// One object.
+/// A stored object.
 #[derive(Clone, Debug)]
 pub(crate) struct Object {
     pub(crate) body: Bytes,
     attributes: Attributes,
     e_tag: String,
     modified: DateTime<Utc>,
-    /// Time of its creation, since the last deletion.
+    /// When the object was created, or last recreated after a deletion.
     pub(crate) made: Time,
 }
 
-/// All objects.
+/// The store's contents.
 #[derive(Debug)]
 pub(crate) struct Objects {
     objects: BTreeMap<String, Object>,
-    /// Each change in the folder of a queue or a batch: its time, its key, and the object after it.
+    /// Every change in a queue or batch folder: its time, the key, and the object afterwards.
     changes: Vec<(Time, Path, Option<ObjectMeta>)>,
     writes: u64,
-    /// For each body, the number of the first write that had it.
+    /// Maps each body to the number of the first write that contained it.
     first_writes: HashMap<Bytes, u64>,
     plan: StorePlan,
     mutant: Option<Mutant>,
@@ -91,22 +91,22 @@ impl Operation {
         }
     }
 
-    /// Whether it concerns the folder of a queue.
+    /// Whether the request is for a queue's folder.
     pub(crate) fn is_in_queue(&self) -> bool {
         self.key().contains(".leaselock/queue/")
     }
 
-    /// Whether it concerns the folder of the batch.
+    /// Whether the request is for the batch's folder.
     pub(crate) fn is_in_batch(&self) -> bool {
         self.key().starts_with(items::PREFIX)
     }
 
-    /// Whether it belongs to a check of the store.
+    /// Whether the request is part of the store check.
     pub(crate) fn is_check(&self) -> bool {
         self.key().contains(".leaselock/check-")
     }
 
-    /// Whether it concerns a record or the table.
+    /// Whether the request is for a record or the fenced table.
     pub(crate) fn is_of_interest(&self) -> bool {
         let key = self.key();
         let is_record = [".lock", ".ticket"].into_iter().any(|kind| key.ends_with(kind));
@@ -136,7 +136,7 @@ impl Objects {
         self.objects.remove(key)
     }
 
-    /// Executes a request. `ahead` is the clock error of the host that serves it, in
+    /// Executes a request. `ahead` is the clock error of the server that handles it, in
     /// microseconds.
     pub(crate) fn serve(&mut self, operation: &Operation, now: Time, ahead: i64) -> Reply {
         match operation {
@@ -169,7 +169,7 @@ impl Objects {
         }
     }
 
-    /// The tickets or the records of a batch below `prefix` as they were at the time `at`.
+    /// Lists the tickets or batch records under `prefix` as they were at time `at`.
     pub(crate) fn list_at(&self, prefix: &str, at: Time) -> Vec<ObjectMeta> {
         let changes = self.changes.iter().take_while(|(time, ..)| *time <= at);
         let below = changes.filter(|(_, key, _)| key.as_ref().starts_with(prefix));
@@ -177,7 +177,7 @@ impl Objects {
         last.into_values().flatten().cloned().collect()
     }
 
-    /// Checks the condition of a write.
+    /// Checks a write's precondition.
     fn check(&self, there: Option<&Object>, key: &Path, mode: &PutMode) -> Result<(), Error> {
         match mode {
             PutMode::Create if there.is_some() => Err(failure(Failure::Exists, key)),
@@ -201,7 +201,7 @@ impl Objects {
         let e_tag = self.e_tag(body);
         let made = self.objects.get(key.as_ref()).map_or(now, |object| object.made);
         let (body, attributes) = (body.clone(), attributes.clone());
-        // `object_store` reports a missing time as the year 1970.
+        // `object_store` reports a missing timestamp as the Unix epoch (1970).
         let modified =
             if self.plan.dates_objects { self.stamp(now, ahead) } else { DateTime::UNIX_EPOCH };
         let object = Object { body, attributes, e_tag: e_tag.clone(), modified, made };
@@ -235,13 +235,14 @@ impl Objects {
         if !self.plan.digests {
             return format!("\"v{}\"", self.writes);
         }
-        // Equal bodies get equal ETags, as with a digest. A real digest would differ between two runs of one
-        // seed, because records have our pid, and the ETags decide which records a batch reads again.
+        // Equal bodies get equal ETags, as they would with a digest. We can't use a real digest:
+        // records contain our pid, so it would differ between two runs of one seed, and ETags
+        // decide which records a batch rereads.
         let first_write = self.first_writes.entry(body.clone()).or_insert(self.writes);
         format!("\"{first_write:016x}\"")
     }
 
-    /// The `Date` of an answer that leaves at `now`, if this store sends one.
+    /// Returns the `Date` header for a response sent at `now`, if this store sends one.
     pub(crate) fn date(&self, reply: &Reply, now: Time, rng: &mut SmallRng) -> Option<WallTime> {
         let lag = self.plan.cloud?.date_lag(reply.is_ok(), rng);
         let date = self.stamp(now, -(lag.as_micros() as i64));
@@ -270,7 +271,7 @@ fn absent(key: &Path) -> Error {
     Error::NotFound { path: key.to_string(), source: "no such object".into() }
 }
 
-/// A failure, as `object_store` reports it.
+/// Converts `failure` to the error that `object_store` would report.
 pub(crate) fn failure(failure: Failure, key: &Path) -> Error {
     let path = key.to_string();
     match failure {

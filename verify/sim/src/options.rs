@@ -1,30 +1,30 @@
-//! What the caller of a run can choose, beside its seed.
+//! The settings for a run, other than its seed.
 
-/// Options of a run.
+/// Options for one run.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Numbers of the faults to apply. `None` applies the whole schedule.
+    /// The numbers of the faults to apply. `None` applies the whole schedule.
     pub keep: Option<Vec<usize>>,
     /// Lets clock rates differ by more than the protocol tolerates.
     pub rates_beyond: bool,
-    /// Gives every seed a batch of `each` as its work.
+    /// Runs an `each` batch in every seed.
     pub only_each: bool,
-    /// Breaks the store in this way.
+    /// Makes the store misbehave in this way.
     pub mutant: Option<Mutant>,
-    /// Records a timeline to read and to draw.
+    /// Records a timeline that can be printed or drawn.
     pub timeline: bool,
-    /// Checks only the histories of seeds that this number divides. 0 and 1 check all.
+    /// Checks histories only for seeds that are a multiple of this. 0 and 1 check every seed.
     pub histories_of: u64,
 }
 
-/// A fault of the store, made on purpose to show that the simulation notices it.
+/// A deliberate bug in the store, used to show that the simulation detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
     /// ETags repeat although the bodies differ (hazard H3).
     ReusedEtag,
-    /// The store applies updates without checking their condition (hazard H14).
+    /// The store applies updates without checking their precondition (hazard H14).
     IgnoredIfMatch,
-    /// The store passes the check of its conditional delete, but then deletes records whatever their
-    /// version (hazard H59).
+    /// The store's conditional delete passes the store check, but then deletes records regardless
+    /// of their version (hazard H59).
     PlainDelete,
 }

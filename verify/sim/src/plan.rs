@@ -1,8 +1,11 @@
-//! The plan of a run: everything that is drawn from the seed before the run begins.
+//! A run's plan: everything that is drawn from the seed before the run begins.
 //!
-//! It has the processes and their clocks, the behaviour of the store, the latency of the network,
-//! the habits of the users, and the faults. Each run uses only some of the library's features, so
-//! that different seeds try different combinations.
+//! The plan covers the processes and their clocks, the store's behaviour, the network latency, the
+//! users' habits, and the faults. Each run uses only some of the library's features, so that
+//! different seeds try different combinations.
+//!
+//! A *user* is a simulated task that calls the library. It works in *rounds*, each of which picks a
+//! workload, such as acquiring a lock and holding it for a while.
 
 mod batch;
 mod draw;
@@ -29,46 +32,48 @@ use faults::{Fault, FaultKind};
 pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) locks: usize,
-    /// Replaces all other work by a batch of `each`.
+    /// Replaces all other work with an `each` batch.
     pub(crate) batch: Option<BatchPlan>,
-    /// Adds work that runs once.
+    /// Adds run-once work.
     pub(crate) once: Option<OncePlan>,
-    /// Adds locks with busy queues: a fair one, a plain one, a read-write lock and a semaphore.
+    /// Adds locks with busy queues: a fair lock, a plain lock, a read-write lock and a semaphore.
     pub(crate) queue_locks: Option<QueueLocksPlan>,
-    /// Adds a lock over three stores.
+    /// Adds a quorum lock over three stores.
     pub(crate) quorum: bool,
-    /// Whether some users campaign in the election of a lock's name.
+    /// Whether some users campaign in an election that has the same name as a lock.
     pub(crate) elections: bool,
     /// Whether some users acquire both locks together.
     pub(crate) multi_lock: bool,
-    /// Lets many users of one store contend for its locks, with hand-offs inside the process.
+    /// Makes many users of one store contend for its locks, with hand-offs inside the process.
     pub(crate) local_handoff: Option<HandoffPlan>,
-    /// Adds lulls, and pruners at their ends.
+    /// Adds lulls (long idle periods), with pruners at the end of each.
     pub(crate) pruning: Option<PruningPlan>,
     /// Whether some holders detach their leases and resume them.
     pub(crate) detaches: bool,
-    /// Whether holders write a fenced table.
+    /// Whether holders write to a fenced table.
     pub(crate) table: bool,
-    /// Lets all processes contend for one lock, in a way that the usual users would hardly ever do.
+    /// Makes all processes contend for one lock, in a pattern that ordinary users would rarely
+    /// produce.
     pub(crate) scene: Option<Scene>,
     /// Whether one request in a hundred takes 1 to 5 s longer.
     pub(crate) has_stalls: bool,
     /// Whether the clocks are exact and no request has a fault, so that the order of waiters can be
-    /// checked. The processes may still be at different distances, and a scene has crashes and breaks.
+    /// checked. Processes may still have different latencies, and a scene still has its crashes and
+    /// breaks.
     pub(crate) is_calm: bool,
-    /// The base TTL, from which other times derive.
+    /// The base TTL, from which other durations are derived.
     pub(crate) ttl: Duration,
     pub(crate) processes: Vec<ProcessPlan>,
     pub(crate) store: StorePlan,
-    /// The latency of all processes, or of the most distant one.
+    /// The latency of every process or, if they differ, of the most distant one.
     pub(crate) latency: Latency,
-    /// Time at which faults end. After it every user must get its locks.
+    /// When the faults end. After that, every user must be able to acquire its locks.
     pub(crate) length: Duration,
     pub(crate) habits: Habits,
     pub(crate) faults: Vec<Fault>,
 }
 
-/// What happens to the one lock of a run.
+/// A scripted pattern of contention for a run's only lock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scene {
     pub(crate) kind: SceneKind,
@@ -77,97 +82,98 @@ pub(crate) struct Scene {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SceneKind {
-    /// A process near the store takes and releases it without a rest.
+    /// A process near the store acquires and releases the lock nonstop.
     SteadyTraffic,
-    /// Its holder and several waiters die together.
+    /// The holder and several waiters die together.
     DeadWaiters,
-    /// Its holder dies, and newcomers keep going to the front of its queue.
+    /// The holder dies, and newcomers keep jumping to the front of the queue.
     Newcomers,
-    /// One process has many readers or permits, which keep coming and going.
+    /// One process has many readers or permit holders, which keep coming and going.
     Service,
 }
 
-/// What the users of a process do in a scene.
+/// The role that a process's users play in a scene.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// As in any other run.
+    /// They behave as in any other run.
     Usual,
-    /// They hold the lock for a few milliseconds, again and again.
+    /// They repeatedly hold the lock for a few milliseconds.
     Busy,
     /// They wait for less than a TTL.
     Newcomer,
-    /// They are so many that one of them releases during nearly every write.
+    /// There are so many of them that one releases during nearly every write.
     Service,
 }
 
-/// Work that runs once.
+/// The plan for run-once work.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OncePlan {
     /// Number of keys.
     pub(crate) keys: usize,
     /// Percentage of rounds that use a key.
     pub(crate) share: u32,
-    /// How long the store keeps its results.
+    /// How long the store keeps results.
     pub(crate) retention: Option<Duration>,
     /// The length of a period, in whole seconds, if the work has a schedule.
     pub(crate) period: Option<Duration>,
-    /// The limits of most calls. The others have none.
+    /// The attempt limits for most calls. The remaining calls have none.
     pub(crate) limits: Option<AttemptLimits>,
-    /// Percentage of the rounds on a key that hold it as a plain lock.
+    /// Percentage of a key's rounds that hold it as a plain lock.
     pub(crate) plain_holds: u32,
-    /// Lets half of those rounds hand the key on inside their process.
+    /// Makes half of those rounds hand the key off within their process.
     pub(crate) handoff: Option<HandoffPlan>,
     /// Whether operators forget keys and break their holders.
     pub(crate) has_operators: bool,
 }
 
-/// A batch of `each`.
+/// The plan for an `each` batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchPlan {
-    /// Number of items in all lists together.
+    /// Total number of items across all lists.
     pub(crate) items: usize,
-    /// Number of records that listings show of items that are in no list any more.
+    /// Number of old records that appear in listings, for items that are no longer in any list.
     pub(crate) history: usize,
     pub(crate) retention: Option<Duration>,
-    /// The limits of most calls.
+    /// The attempt limits for most calls.
     pub(crate) limits: AttemptLimits,
-    /// Percentage of attempts that fail by chance.
+    /// Percentage of attempts that fail at random.
     pub(crate) failures: u32,
-    /// An item whose attempts all fail, until the faults end.
+    /// An item whose attempts all fail until the faults end.
     pub(crate) bad_item: Option<usize>,
-    /// A process whose attempts all fail until then.
+    /// A process whose attempts all fail until the faults end.
     pub(crate) broken_process: Option<usize>,
 }
 
-/// A caller's limits on repeating work that has gone wrong. The default has none.
+/// A caller's limits on retrying failed work. The default is no limits.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct AttemptLimits {
     pub(crate) max_attempts: Option<u32>,
     pub(crate) retry_after: Duration,
 }
 
-/// Users that hand a lock on inside their process.
+/// The plan for users that hand off a lock within their process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HandoffPlan {
     /// Percentage of rounds that use hand-offs.
     pub(crate) share: u32,
-    /// The usual longest hold. A few last longer.
+    /// The usual maximum hold time. A few holds last longer.
     pub(crate) usual_hold: Duration,
 }
 
-/// Locks with busy queues.
+/// The plan for locks with busy queues.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct QueueLocksPlan {
     /// Initial limit of the semaphore.
     pub(crate) permits: u32,
-    /// Whether many users mostly read or take single permits, so that more than four hold one lock.
+    /// Whether there are many users, mostly reading or taking single permits, so that a lock has
+    /// more than four holders.
     pub(crate) has_crowd: bool,
 }
 
-/// One lock with a busy queue, whose holders are often under tickets.
+/// A lock with a busy queue, whose holders are often under tickets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QueueLock {
-    /// A lock that most users wait for in a queue.
+    /// A fair lock, which most users queue for.
     Fair,
     /// A lock that is not fair.
     Plain,
@@ -177,7 +183,7 @@ pub(crate) enum QueueLock {
     Semaphore,
 }
 
-/// One process.
+/// The plan for one process.
 #[derive(Clone, Debug)]
 pub(crate) struct ProcessPlan {
     pub(crate) rate: Rate,
@@ -186,60 +192,61 @@ pub(crate) struct ProcessPlan {
     /// Initial reading of its monotonic clock.
     pub(crate) boot: Duration,
     pub(crate) ttl: Duration,
-    /// Number of stores that it opens. Each has its own record cache.
+    /// Number of store handles that it opens. Each has its own record cache.
     pub(crate) handles: usize,
-    /// Users of each store.
+    /// Number of users per store handle.
     pub(crate) users: usize,
-    /// Whether its users hand locks on to each other.
+    /// Whether its users hand off locks to each other.
     pub(crate) hands_off: bool,
     /// Whether its leases become overdue at their deadlines, and may be renewed late.
     pub(crate) renews_late: bool,
-    /// Longest delay of its timers.
+    /// The most that its timers can fire late.
     pub(crate) max_timer_delay: Duration,
-    /// Its own latency, on an uneven network.
+    /// Its own latency, if the network is uneven.
     pub(crate) latency: Option<Latency>,
     pub(crate) part: Part,
-    /// Whether it stands for a stream of processes, because its users open a store for each round.
+    /// Whether it models a series of short-lived processes, by having its users open a new store
+    /// for each round.
     pub(crate) is_short_lived: bool,
 }
 
-/// The store.
+/// The plan for the store.
 #[derive(Clone, Debug)]
 pub(crate) struct StorePlan {
     pub(crate) rate: Rate,
     pub(crate) wall_offset: i64,
-    /// The cloud whose dates and versions it has. Without one it stands for a user's own
-    /// `ObjectStore`, whose answers have no dates.
+    /// The cloud whose dates and versions the store imitates. `None` models a user's own
+    /// `ObjectStore`, whose responses have no dates.
     pub(crate) cloud: Option<Cloud>,
-    /// Whether its objects have the time of their last write.
+    /// Whether objects have a last-modified time.
     pub(crate) dates_objects: bool,
-    /// Whether its timestamps have whole seconds.
+    /// Whether timestamps are rounded down to whole seconds.
     pub(crate) whole_seconds: bool,
-    /// Largest clock difference between its hosts.
+    /// The largest clock error of one of the store's servers, in either direction.
     pub(crate) skew: Duration,
     /// Whether ETags are digests of the bodies. Otherwise they are numbers.
     pub(crate) digests: bool,
-    /// Whether it ignores If-None-Match and always sends the object.
+    /// Whether the store ignores If-None-Match and always sends the object.
     pub(crate) ignores_if_none_match: bool,
-    /// Whether it takes the update of a missing object for a creation, as older MinIO does.
+    /// Whether the store treats an update of a missing object as a create, as older MinIO does.
     pub(crate) updates_create: bool,
-    /// Whether the library checks its preconditions before the first write.
+    /// Whether the library runs the store check before its first write.
     pub(crate) checked: bool,
 }
 
-/// Travel time of requests, one way.
+/// One-way travel time of a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Latency {
-    /// Shortest time.
+    /// The minimum time.
     pub(crate) least: Duration,
-    /// Usual addition.
+    /// The usual maximum for the random delay added to `least`.
     pub(crate) spread: Duration,
     /// Percentage of requests that take up to ten times as long.
     pub(crate) tail: u32,
 }
 
 impl Latency {
-    /// A latency at which no request is too slow.
+    /// Returns this latency, capped so that no request is too slow.
     pub(crate) fn calm(self, ttl: Duration) -> Self {
         let most = ttl / 60;
         Self { least: self.least.min(most), spread: self.spread.min(most), tail: 0 }
@@ -252,22 +259,22 @@ impl Latency {
     }
 }
 
-/// Behaviour of the users. Plain numbers are percentages.
+/// How the users behave. The integer fields are percentages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Habits {
     pub(crate) store_clock: u32,
     pub(crate) manual: u32,
     pub(crate) max_hold: u32,
-    /// Longest hold.
+    /// Maximum hold time.
     pub(crate) hold: Duration,
-    /// Longest time between two acquisitions.
+    /// Maximum time between two acquisitions.
     pub(crate) idle: Duration,
-    /// Longest time between two checks of a guard.
+    /// Maximum time between two checks of a guard.
     pub(crate) check_interval: Duration,
 }
 
 impl Plan {
-    /// Makes all clocks agree and all requests quick.
+    /// Makes all clocks agree and all requests fast.
     fn calm_down(&mut self) {
         self.is_calm = true;
         self.latency = self.latency.calm(self.ttl);
@@ -278,7 +285,7 @@ impl Plan {
         }
     }
 
-    /// Whether more than four users hold one lock at times.
+    /// Whether a lock sometimes has more than four holders.
     pub(crate) fn has_crowd(&self) -> bool {
         self.queue_locks.is_some_and(|plan| plan.has_crowd)
     }
@@ -287,15 +294,15 @@ impl Plan {
         self.scene.is_some_and(|scene| scene.kind == SceneKind::SteadyTraffic)
     }
 
-    /// Whether the host of `process` freezes at some time of the run.
+    /// Whether the host of `process` freezes at any point in the run.
     pub(crate) fn freezes(&self, process: usize) -> bool {
         self.faults.iter().any(
             |fault| matches!(fault.kind, FaultKind::Freeze { process: whose, .. } if whose == process),
         )
     }
 
-    /// Whether `process` is sure to learn the store's time with each read. It distrusts dates that have
-    /// run differently from its own monotonic clock.
+    /// Whether every read is certain to tell `process` the store's time. A process distrusts dates
+    /// that have diverged from its own monotonic clock.
     pub(crate) fn knows_time(&self, process: usize) -> bool {
         self.store.cloud.is_some()
             && self.processes[process].rate == self.store.rate
@@ -306,13 +313,13 @@ impl Plan {
         self.processes[process].latency.unwrap_or(self.latency)
     }
 
-    /// Number of a lock with a busy queue, among all locks.
+    /// Returns the index of a queue lock among all locks.
     pub(crate) fn number_of(&self, lock: QueueLock) -> usize {
         let place = self.all_queue_locks().iter().position(|one| *one == lock);
         self.first_queue_lock() + place.unwrap_or_default()
     }
 
-    /// The participants, as text.
+    /// Describes the run's participants, one per line.
     pub(crate) fn participants(&self) -> Vec<String> {
         let mut participants =
             vec![format!("TTL {:?}, {:?}, {:?}", self.ttl, self.latency, self.habits)];
@@ -326,37 +333,37 @@ impl Plan {
         participants
     }
 
-    /// The object that holders of the first lock write.
+    /// The key of the fenced table, which holders of the first lock write to.
     pub(crate) const TABLE: &'static str = "table/manifest";
 
-    /// The keys of work that runs once.
+    /// The run-once keys.
     const ONCE: [&'static str; 2] = ["delta", "delta/epsilon"];
 
-    /// Name of the lock over three stores.
+    /// The name of the quorum lock.
     pub(crate) const QUORUM: &'static str = "vote";
 
-    /// The member stores of the quorum, by the prefix of their keys.
+    /// The key prefixes of the quorum's member stores.
     pub(crate) const QUORUM_STORES: [&'static str; 3] = ["east", "north", "west"];
 
-    /// The member store that a key belongs to.
+    /// Returns the index of the member store that `key` belongs to, if any.
     pub(crate) fn quorum_store_of(key: &str) -> Option<usize> {
         let (store, _) = key.split_once('/')?;
         Self::QUORUM_STORES.iter().position(|one| *one == store)
     }
 
-    /// Number of the quorum lock among all locks.
+    /// Returns the index of the quorum lock among all locks.
     pub(crate) fn quorum_lock(&self) -> usize {
         self.first_queue_lock() + self.all_queue_locks().len()
     }
 
-    /// Number of locks, as a measure of the time that everything takes. A quorum counts once more
-    /// for each store, and a batch for each item.
+    /// Returns the number of locks, for estimating how long everything takes. A quorum adds one for
+    /// each store, and a batch adds one for each item.
     pub(crate) fn keys(&self) -> usize {
         let quorum = if self.quorum { Self::QUORUM_STORES.len() } else { 0 };
         self.quorum_lock() + quorum + self.batch.map_or(0, |batch| batch.items)
     }
 
-    /// The locks with busy queues.
+    /// Returns this run's locks with busy queues.
     pub(crate) fn all_queue_locks(&self) -> &'static [QueueLock] {
         if let Some(scene) = self.scene {
             return scene.lock.alone();
@@ -368,22 +375,22 @@ impl Plan {
         }
     }
 
-    /// Number of the first lock with a busy queue, among all locks.
+    /// Returns the index of the first queue lock among all locks.
     pub(crate) fn first_queue_lock(&self) -> usize {
         self.once_keys().end
     }
 
-    /// Numbers of the keys of work that runs once, among all locks.
+    /// Returns the indices of the run-once keys among all locks.
     pub(crate) fn once_keys(&self) -> Range<usize> {
         self.locks..self.locks + self.once.map_or(0, |once| once.keys)
     }
 
-    /// Name of a plain lock.
+    /// Returns the name of a plain lock.
     pub(crate) fn name(lock: usize) -> &'static str {
         ["alpha", "beta/gamma"][lock]
     }
 
-    /// Name of a lock or a key that an operator can break, by its number.
+    /// Returns the name of the lock or key at index `which`, for example for an operator to break.
     pub(crate) fn name_of(&self, which: usize) -> &'static str {
         if let Some(batch) = self.batch {
             return items::records(batch.items)[which];
@@ -407,7 +414,7 @@ impl Plan {
         (self.latency.least + self.latency.spread * 10) * 2
     }
 
-    /// True time in which the slowest clock advances by `time`.
+    /// Returns how much true time passes while the slowest clock advances by `time`.
     pub(crate) fn on_slowest_clock(&self, time: Duration) -> Duration {
         let slowest = self.processes.iter().map(|process| process.rate).min().unwrap_or(1_000_000);
         time.mul_f64(1_000_000.0 / slowest as f64)
@@ -416,7 +423,7 @@ impl Plan {
 
 impl QueueLock {
     pub(crate) const ALL: [Self; 4] = [Self::Fair, Self::Plain, Self::RwLock, Self::Semaphore];
-    /// Those that can have several holders.
+    /// The locks that can have several holders.
     pub(crate) const SHARED: [Self; 2] = [Self::RwLock, Self::Semaphore];
 
     fn alone(self) -> &'static [Self] {
@@ -447,7 +454,7 @@ impl QueueLock {
 }
 
 impl StorePlan {
-    /// The store's clock, which is never set.
+    /// Returns the store's clock, which never jumps.
     pub(crate) fn clock(&self) -> ClockControl {
         ClockControl::new(Duration::ZERO, self.rate, Duration::ZERO, EPOCH + self.wall_offset)
     }
@@ -461,7 +468,7 @@ impl StorePlan {
     }
 }
 
-/// Long enough for an hour to pass on the slowest clock after the last lease has ended.
+/// The length of a lull: enough for an hour to pass on the slowest clock after the last lease ends.
 const LULL: Duration = Duration::from_secs(90 * 60);
 const LULLS: u32 = 2;
 
@@ -470,24 +477,24 @@ const LULLS: u32 = 2;
 pub(crate) struct PruningPlan {
     /// The length of each busy period.
     pub(crate) busy: Duration,
-    /// How long the pruners are ahead of the first user after a lull.
+    /// How long before the first user the pruners start, after a lull.
     head_start: Duration,
     pub(crate) payloads: bool,
     pub(crate) crashes: bool,
 }
 
 impl PruningPlan {
-    /// When the lull with this `number` ends, counted from one.
+    /// Returns when lull `number` ends, counting from one.
     fn end_of_lull(self, number: u32) -> Time {
         (self.busy + LULL) * number
     }
 
-    /// The end of the lull that has begun, or else of the next. `None` after the last.
+    /// Returns the end of the current lull, or else of the next one. `None` after the last lull.
     pub(crate) fn next_end_of_lull(self, now: Time) -> Option<Time> {
         (1..=LULLS).map(|number| self.end_of_lull(number)).find(|end| now < *end)
     }
 
-    /// For how long a user has to rest that would begin a round `now`.
+    /// Returns how long a user that is about to start a round must rest, if `now` is in a lull.
     pub(crate) fn rest(self, now: Time, plan: &Plan, rng: &mut SmallRng) -> Option<Duration> {
         let left = self.next_end_of_lull(now)? - now;
         if left > LULL {

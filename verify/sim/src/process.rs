@@ -1,4 +1,4 @@
-//! One simulated process: a runtime that runs until it is idle, and that dies when it is dropped.
+//! A simulated process: a tokio runtime that we run until it's idle, and kill by dropping it.
 
 mod clock;
 mod history;
@@ -26,17 +26,17 @@ pub(crate) struct Process {
     runtime: Runtime,
     idle: Arc<Idle>,
     pub(crate) stores: Vec<Store>,
-    /// The quorums, one for each of the `stores`, and their member stores.
+    /// One quorum for each of the `stores`. Their member stores are in `members`.
     pub(crate) quorums: Vec<Quorum>,
     members: Vec<Store>,
-    /// The store handle of an operator.
+    /// The operator's store handle.
     operator: Option<Store>,
     pruner: Option<Store>,
     pub(crate) clock: SimClock,
     pub(crate) incarnation: u32,
 }
 
-/// Notices when a runtime has nothing left to run.
+/// Detects when a runtime has nothing left to run.
 #[derive(Debug, Default)]
 struct Idle {
     parked: AtomicBool,
@@ -97,12 +97,13 @@ impl Process {
         self.quorums.push(Quorum::new(members).expect("three stores"));
     }
 
-    /// All stores that a shutdown closes.
+    /// Returns all the stores that a shutdown closes.
     pub(crate) fn all_stores(&self) -> Vec<Store> {
         self.stores.iter().chain(&self.members).cloned().collect()
     }
 
-    /// The store as an operator opens it. The checker recognises its writes.
+    /// Returns the operator's store handle, opening it on first use. The checker can tell its
+    /// writes from those of users.
     pub(crate) fn operator(&mut self) -> Store {
         if let Some(store) = &self.operator {
             return store.clone();
@@ -112,7 +113,7 @@ impl Process {
         self.operator.insert(store).clone()
     }
 
-    /// The store as a pruner opens it.
+    /// Returns the pruner's store handle, opening it on first use.
     pub(crate) fn pruner(&mut self) -> Store {
         if let Some(store) = &self.pruner {
             return store.clone();
@@ -136,7 +137,7 @@ impl Process {
         drop(self.runtime.spawn(task));
     }
 
-    /// Runs until every task waits for the world.
+    /// Runs the process until every task is waiting for the world.
     pub(crate) fn run(&self) {
         self.idle.parked.store(false, Ordering::Relaxed);
         self.runtime.block_on(std::future::poll_fn(|context| {
@@ -146,8 +147,8 @@ impl Process {
     }
 }
 
-/// Opens a store for one round of a user. It stands for a new process on the same host, which would
-/// find the result of the store's check on record.
+/// Opens a store for a single round of one user. This models a new process on the same host, which
+/// would find the result of the store check already recorded.
 pub(crate) async fn open_short_lived(clock: &SimClock, incarnation: u32, seed: u64) -> Store {
     let plan = Arc::clone(&lock(&clock.world).plan);
     let builder = store_builder(&plan, clock, incarnation, Role::User);
@@ -174,11 +175,11 @@ fn store_builder(plan: &Plan, clock: &SimClock, incarnation: u32, role: Role) ->
     }
 }
 
-/// A builder for a runtime whose own random choices follow from `seed`.
+/// Returns a builder for a runtime whose own random choices are determined by `seed`.
 ///
-/// Tokio (1.54) puts each task that waits at a `watch` channel into one of eight lists, at random,
-/// and wakes the lists in turn. A shutdown wakes several tasks that way, and their order changed
-/// the rest of the run in a few of 100,000 seeds.
+/// Tokio (1.54) puts each task that waits on a `watch` channel into one of eight lists at random,
+/// and wakes the lists in turn. A shutdown wakes several tasks this way. Without a seed, their
+/// order changed the rest of the run for a few seeds in 100,000.
 #[cfg(tokio_unstable)]
 pub fn seeded_runtime(seed: u64) -> Builder {
     let mut builder = Builder::new_current_thread();
@@ -186,7 +187,8 @@ pub fn seeded_runtime(seed: u64) -> Builder {
     builder
 }
 
-/// This build of tokio takes no seed. Nearly all runs repeat anyway, and `main` prints a warning.
+/// Returns a builder for an unseeded runtime, because this build of tokio doesn't accept a seed.
+/// Nearly all runs are reproducible anyway, and `main` prints a warning.
 #[cfg(not(tokio_unstable))]
 pub fn seeded_runtime(_seed: u64) -> Builder {
     Builder::new_current_thread()
@@ -194,7 +196,7 @@ pub fn seeded_runtime(_seed: u64) -> Builder {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // The runtime owns the hook, which owns the waker, which owns the runtime.
+        // Break the cycle: the runtime owns the hook, which owns the waker, which owns the runtime.
         drop(self.idle.waker.take());
     }
 }

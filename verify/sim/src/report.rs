@@ -1,13 +1,13 @@
 //! Summarises the counts of many runs, and finds the events that never happened.
 //!
-//! Runs without a violation prove little if, for example, no lease was ever taken over in them. So
-//! a long run also fails if one of the events listed here is missing.
+//! Passing runs prove little if, for example, no lease was ever taken over in them. A long run
+//! therefore also fails if any of the events listed here is missing.
 
 use crate::counts::Counts;
 use crate::options::Options;
 
-/// Events that a run of many seeds must contain. A promise that no event tested was not shown to
-/// hold.
+/// Events that must occur somewhere in a run of many seeds. If no event exercised a guarantee, we
+/// haven't shown that it holds.
 const SOMETIMES: &[&str] = &[
     "acquisitions",
     "releases",
@@ -210,7 +210,7 @@ const SOMETIMES: &[&str] = &[
     "leaselock_local_handovers_total",
 ];
 
-/// The same for the runs with a batch.
+/// Like `SOMETIMES`, for runs with a batch.
 const SOMETIMES_IN_BATCHES: &[&str] = &[
     "each: keys pruned",
     "each: wrong listings",
@@ -239,14 +239,14 @@ const SOMETIMES_IN_BATCHES: &[&str] = &[
     "each: refusals to forget",
 ];
 
-/// Events that a long run with these `options` must contain, and that did not happen.
+/// Returns the events that a long run with these `options` must contain, but that never happened.
 pub fn missing(counts: &Counts, options: &Options) -> Vec<&'static str> {
     let of_locks = if options.only_each { &[] } else { SOMETIMES };
     let events = of_locks.iter().chain(SOMETIMES_IN_BATCHES);
     events.copied().filter(|what| counts.get(what) == 0).collect()
 }
 
-/// The counts as a table.
+/// Formats the counts as a table.
 pub fn table(counts: &Counts) -> String {
     counts.iter().map(|(what, times)| format!("{times:>12}  {what}\n")).collect()
 }

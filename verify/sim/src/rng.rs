@@ -1,21 +1,21 @@
-//! Independent streams of random numbers, all derived from the seed of the run.
+//! Independent streams of random numbers, all derived from the run's seed.
 //!
-//! Each purpose, such as the route of a request or the timers of a host, has a stream of its own.
-//! With a single stream, one more draw anywhere would change every later one, and a failure could
-//! hardly be shrunk.
+//! Each purpose, such as routing a request or delaying a host's timers, has its own stream. With a
+//! single stream, one extra draw anywhere would change every later one, and failures would be
+//! nearly impossible to shrink.
 
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-/// The random stream of one purpose. A draw from it does not change any other stream. So a fault
-/// that is removed from a schedule leaves the rest as it was.
+/// Returns the random stream for one purpose. Drawing from it doesn't affect any other stream, so
+/// removing a fault from a schedule leaves the rest unchanged.
 pub(crate) fn stream(seed: u64, purpose: &[u64]) -> SmallRng {
     SmallRng::seed_from_u64(number(seed, purpose))
 }
 
-/// A random number for one purpose.
+/// Returns a single random number for one purpose.
 pub(crate) fn number(seed: u64, purpose: &[u64]) -> u64 {
     purpose.iter().fold(mixed(seed), |state, part| mixed(state ^ part.wrapping_mul(STEP)))
 }
@@ -30,20 +30,21 @@ fn mixed(state: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// Draws that the simulation often needs.
+/// The kinds of random draw that the simulation uses most.
 pub(crate) trait Draw {
-    /// True with a chance of `percent` %.
+    /// Returns true with a probability of `percent` %.
     fn chance(&mut self, percent: u32) -> bool;
-    /// A duration from zero to `limit`.
+    /// Returns a duration from zero to `limit`, inclusive.
     fn up_to(&mut self, limit: Duration) -> Duration;
-    /// A duration from `least` to `most`.
+    /// Returns a duration from `least` to `most`, inclusive.
     fn between(&mut self, least: Duration, most: Duration) -> Duration;
-    /// One of `choices`.
+    /// Returns one of `choices`.
     fn one_of<T: Copy>(&mut self, choices: &[T]) -> T;
-    /// A number below `limit`.
+    /// Returns a number below `limit`.
     fn below(&mut self, limit: usize) -> usize;
-    /// Stands in for a choice that no longer exists. Without it all later draws would shift, and
-    /// every seed would give another run, including those that the documents show.
+    /// Discards one draw, in place of a choice that no longer exists. Otherwise all later draws
+    /// would shift and every seed's run would change, including the runs shown in the
+    /// documentation.
     fn skip_draw(&mut self);
 }
 

@@ -1,8 +1,8 @@
-//! Reduces the faults of a failed run to those that its violation needs.
+//! Reduces a failed run's faults to those needed to reproduce its violation.
 //!
-//! Most faults of a run have nothing to do with its failure, and make the timeline hard to read.
-//! Shrinking repeats the same seed with fewer and fewer of them, and keeps each removal after which
-//! the same promise is still broken.
+//! Most of a run's faults are unrelated to its failure, and make the timeline hard to read.
+//! Shrinking reruns the same seed with fewer and fewer faults, and keeps a removal if the same
+//! guarantee is still broken.
 
 use crate::options::Options;
 use crate::sim::{Outcome, run};
@@ -10,15 +10,16 @@ use crate::sim::{Outcome, run};
 /// A violation with a minimal fault schedule.
 #[derive(Clone, Debug)]
 pub struct Shrunk {
-    /// Numbers of the remaining faults.
+    /// The numbers of the remaining faults.
     pub keep: Vec<usize>,
-    /// The run with only these faults, with its timeline.
+    /// The outcome of a run with only these faults, including its timeline.
     pub outcome: Outcome,
 }
 
-/// Removes faults from a schedule while the run still breaks the same promise. It first removes
-/// large parts, then single faults (Zeller and Hildebrandt, *Simplifying and isolating
-/// failure-inducing input*, 2002).
+/// Removes faults from a schedule for as long as the run still breaks the same guarantee.
+///
+/// This is delta debugging: it removes large chunks first, then single faults (Zeller and
+/// Hildebrandt, *Simplifying and isolating failure-inducing input*, 2002).
 pub fn shrink(failed: &Outcome, options: &Options) -> Shrunk {
     let promise = failed.violation.as_ref().map(|violation| violation.promise);
     let with = |keep: &[usize], timeline: bool| {

@@ -1,9 +1,11 @@
 //! The main loop of one run, from its seed to its outcome.
 //!
-//! It draws the plan, starts the processes, and handles one event after another. If an event
-//! concerns a process, that process runs until all of its tasks wait, and no simulated time passes
-//! meanwhile. The run ends at the first violation, or when the faults are over and all users have
-//! finished. A panic counts as a violation.
+//! We draw the plan, start the processes, and handle events one at a time. If an event concerns a
+//! process, that process runs until all of its tasks are waiting. No simulated time passes
+//! meanwhile.
+//!
+//! The run ends at the first violation, or when the faults are over and all users have finished. A
+//! panic counts as a violation.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -22,31 +24,31 @@ use crate::trace::{Kind, Timeline};
 use crate::workload::{User, break_lease, forget, prune, shut_down};
 use crate::world::{Shared, World, lock};
 
-/// Result of a run.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// The seed.
+    /// The seed that was run.
     pub seed: u64,
-    /// Digest of all events. The same seed gives the same digest.
+    /// A digest of all events. The same seed gives the same digest.
     pub trace: u64,
-    /// Number of events.
+    /// The number of events handled.
     pub events: u64,
     /// How often each kind of event happened.
     pub counts: Counts,
-    /// The first broken promise.
+    /// The first violation, if any.
     pub violation: Option<Violation>,
-    /// The processes and their clocks, as text.
+    /// A description of the processes and their clocks.
     pub participants: Vec<String>,
-    /// The fault schedule, as text.
+    /// A description of each fault in the schedule.
     pub faults: Vec<String>,
-    /// The timeline, if [`Options::timeline`] asked for it.
+    /// The timeline, if [`Options::timeline`] was set.
     pub timeline: Option<Timeline>,
 }
 
-/// A run that makes progress has fewer events.
+/// A run with more events than this is assumed not to be making progress.
 const MOST_EVENTS: u64 = 400_000;
 
-/// Runs a seed.
+/// Runs the simulation for one seed.
 pub fn run(seed: u64, options: &Options) -> Outcome {
     let meter = Meter::default();
     metrics::with_local_recorder(&meter, || {
@@ -107,7 +109,7 @@ impl Sim<'_> {
             Event::Answer { request, reply } => {
                 let answer = lock(&self.world).answer(request);
                 if let Some((process, sender)) = answer {
-                    // A request that timed out has no receiver.
+                    // If the request timed out, its receiver is gone.
                     let _ = sender.send(reply);
                     self.step(process);
                 }
@@ -131,8 +133,8 @@ impl Sim<'_> {
         true
     }
 
-    /// Polls the guards that may be under tickets, if an event may have affected one. Their `status`
-    /// reads a clock, which locks the world, so the world must be unlocked.
+    /// Polls the guards that may be under tickets, if an event may have affected one. The world
+    /// must be unlocked, because `status` reads a clock, which locks it.
     fn poll_guards(&self) {
         let polled = lock(&self.world).guards_to_poll();
         if polled.is_empty() {
@@ -163,7 +165,7 @@ impl Sim<'_> {
         self.step(process);
     }
 
-    /// Runs a process until it waits. A paused process does not run.
+    /// Runs a process until all of its tasks are waiting. Does nothing if the process is paused.
     fn step(&mut self, process: usize) {
         let Some(running) = &self.processes[process] else { return };
         let wakers = {
@@ -257,14 +259,14 @@ impl Sim<'_> {
     fn kill(&mut self, process: usize) {
         let sleepers = lock(&self.world).kill(process);
         let dying = self.processes[process].take();
-        // A dropped guard of a dead process sends no release, and its metrics do not count.
+        // A dead process's guards send no release when dropped, and its metrics don't count.
         self.meter.muted(|| {
             drop(sleepers);
             drop(dying);
         });
     }
 
-    /// Ends the processes that have shut down.
+    /// Kills the processes that have finished shutting down.
     fn end_shut_down(&mut self) {
         let ended = lock(&self.world).take_shut_down();
         for process in ended {
@@ -272,7 +274,7 @@ impl Sim<'_> {
         }
     }
 
-    /// Ends all faults, and starts the processes that are dead.
+    /// Ends all faults, and restarts any dead processes.
     fn end_faults(&mut self) {
         let wakers = lock(&self.world).end_faults();
         wakers.into_values().for_each(std::task::Waker::wake);

@@ -1,5 +1,5 @@
-//! Draws a timeline. Each user has a lane, the requests of its process are below, and marks show
-//! the faults. The colours suit light and dark backgrounds.
+//! Draws a timeline as SVG. Each user has a lane, with its process's requests in a lane below, and
+//! faults are drawn as marks. The colours work on both light and dark backgrounds.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -12,7 +12,7 @@ const TOP: f64 = 60.0;
 const LANE: f64 = 26.0;
 const GAP: f64 = 14.0;
 
-/// Some viewers do not support CSS variables.
+/// The stylesheet. It avoids CSS variables, which some viewers don't support.
 const STYLE: &str = "\
 svg{font:11px system-ui,sans-serif}.ground{fill:#fff}text{fill:#222}.axis{stroke:#999;opacity:.4}\
 .wait{fill:#e8b53a}.hold{fill:#2f8f4e}.pause{fill:#8a8fa0;opacity:.75}.dead{fill:#c9ccd6}\
@@ -43,12 +43,12 @@ pub fn draw(timeline: &Timeline) -> String {
     picture
 }
 
-/// Positions in the drawing.
+/// The layout of the drawing.
 struct Stage {
     end: f64,
     /// The users of each process, by process number.
     users: BTreeMap<usize, Vec<String>>,
-    /// Top of each process's area.
+    /// The y coordinate of the top of each process's area.
     tops: BTreeMap<usize, f64>,
 }
 
@@ -86,7 +86,7 @@ impl Stage {
         self.tops.get(&process).copied().unwrap_or(TOP) + lane as f64 * LANE
     }
 
-    /// The lane of a process's requests.
+    /// Returns the y coordinate of a process's request lane.
     fn wire(&self, process: usize) -> f64 {
         self.lane(process, self.users.get(&process).map_or(0, Vec::len))
     }
@@ -147,7 +147,7 @@ fn axis(picture: &mut String, stage: &Stage) {
     }
 }
 
-/// Draws when each user waits and holds, and when its process is paused or dead.
+/// Draws the intervals in which each user waits or holds, and its process is paused or dead.
 fn lanes(picture: &mut String, stage: &Stage, timeline: &Timeline) {
     for (process, users) in &stage.users {
         for (number, user) in users.iter().enumerate() {

@@ -1,14 +1,14 @@
-//! The log of a run's events, as a digest and on request as a timeline.
+//! Logs a run's events as a digest and, on request, as a timeline.
 //!
-//! The digest covers the time, the process and the kind of each event, but not its text. Equal
-//! digests show that a run repeats, or that a change to the code kept its behaviour. The texts are
-//! built only for a timeline, so runs without one do not pay for them.
+//! The digest covers each event's time, process and kind, but not its text. Equal digests show that
+//! a run is reproducible, or that a code change preserved behaviour. Event texts are built only for
+//! a timeline, so other runs don't pay for them.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use crate::clock::Time;
 
-/// Kinds of entries.
+/// The kind of a timeline entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Kind {
     /// A process starts.
@@ -19,7 +19,7 @@ pub(crate) enum Kind {
     Paused,
     /// A process resumes.
     Resumed,
-    /// A user begins to acquire a lock.
+    /// A user starts acquiring a lock.
     Waiting,
     /// A user holds a lock.
     Holding,
@@ -29,19 +29,19 @@ pub(crate) enum Kind {
     Sent,
     /// The store applies a request.
     Applied,
-    /// The store refuses a request.
+    /// The store rejects a request.
     Refused,
-    /// A request or its answer is lost.
+    /// A request or its response is lost.
     Lost,
-    /// An answer arrives.
+    /// A response arrives.
     Answered,
     /// A fault occurs.
     Fault,
-    /// A promise is broken.
+    /// A guarantee is broken.
     Violation,
 }
 
-/// One entry.
+/// One event in a timeline.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) at: Time,
@@ -50,7 +50,8 @@ pub(crate) struct Entry {
     pub(crate) text: String,
 }
 
-/// Timeline of one run, to read ([`Display`](std::fmt::Display)) and to [draw](crate::draw).
+/// The timeline of one run, which can be printed ([`Display`](std::fmt::Display)) or
+/// [drawn](crate::draw).
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
     pub(crate) entries: Vec<Entry>,
@@ -67,9 +68,10 @@ impl std::fmt::Display for Timeline {
     }
 }
 
-/// Event log of a run. The digest treats the events of one instant as a set, because a tokio
-/// without a seed wakes the tasks of a channel in any order. A shutdown of the library does that,
-/// for example.
+/// A run's event log.
+///
+/// The digest ignores the order of simultaneous events, because an unseeded tokio wakes a channel's
+/// tasks in arbitrary order. That happens when the library shuts down, for example.
 #[derive(Debug)]
 pub(crate) struct Trace {
     digest: DefaultHasher,

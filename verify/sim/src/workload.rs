@@ -1,5 +1,8 @@
-//! Users of locks: they acquire, hold, renew, release, drop and time out. They report to the
-//! checker only what a program can see.
+//! The simulated users of the library.
+//!
+//! A user works in *rounds*, each of which picks a workload. Users acquire, hold, renew and release
+//! locks, drop guards and futures, and time out. They report to the checker only what a real
+//! program could observe.
 
 mod batch;
 mod detached;
@@ -41,25 +44,25 @@ use lock_or_election::{AnyGuard, LockOrElection};
 
 pub(crate) use pruner::prune;
 
-/// One user of one store.
+/// A task that uses one store handle.
 pub(crate) struct User {
     store: Store,
-    /// The lock over three stores, if the run has one.
+    /// The quorum of three stores, if the run has one.
     quorum: Option<Quorum>,
     clock: SimClock,
     plan: Arc<Plan>,
     habits: Habits,
     process: usize,
     incarnation: u32,
-    /// Which store of its process it uses.
+    /// The index of the store handle within the process.
     handle: usize,
     number: usize,
     rng: SmallRng,
-    /// A claim whose write comes later, perhaps after others have acquired the lock.
+    /// A table claim that we'll write with later, perhaps after another user has acquired the lock.
     paused_claim: Option<Claimed>,
-    /// Limit of the semaphore, as far as this user knows.
+    /// The semaphore's limit, as far as this user knows.
     permits: u32,
-    /// Guards that this user keeps although they are lost.
+    /// Lost guards that this user hasn't dropped.
     kept_after_loss: Vec<AnyGuard>,
 }
 
@@ -95,7 +98,7 @@ impl User {
         }
     }
 
-    /// Uses locks until faults end, and then acquires each lock once more.
+    /// Uses locks until the faults end, and then acquires each lock once more.
     pub(crate) async fn run(mut self) {
         while !self.faults_ended() {
             let rest = self.rng.up_to(self.habits.idle);
@@ -170,7 +173,7 @@ impl User {
         self.lock_round(which).await;
     }
 
-    /// Acquires a plain lock, and holds it for some time.
+    /// Acquires a plain lock, and holds it for a while.
     async fn lock_round(&mut self, which: usize) {
         let mode = self.rng.one_of(&[
             Mode::Forever,
@@ -185,7 +188,7 @@ impl User {
         if let Some(guard) = self.acquire(&options, which, mode).await {
             let longest = self.habits.hold;
             let time = self.rng.up_to(longest);
-            // With writes at both ends of a hold, the next holder's claim can race with a row.
+            // Writing at both ends of a hold lets the next holder's claim race with a row.
             let writes_table = self.plan.table && which == 0;
             if writes_table && self.rng.chance(50) {
                 self.write_table(&guard).await;
@@ -197,7 +200,7 @@ impl User {
         }
     }
 
-    /// Acquires and releases a lock after the end of faults. Both must succeed.
+    /// Acquires and releases a lock after the faults have ended. Both steps must succeed.
     async fn final_lock(&mut self, which: usize) {
         let campaigns = self.plan.elections && self.rng.chance(50);
         let (lock, ttl) = (self.lock(which), self.ttl());
@@ -215,9 +218,9 @@ impl User {
                 let fine = match &release {
                     Ok(outcome) => *outcome == ReleaseOutcome::Released,
                     Err(error) => match error.loss_reason() {
-                        // An operator's break may still have been on its way.
+                        // An operator's break may still have been in flight.
                         Some(LossReason::Broken { .. }) => true,
-                        // A lease that was handed on may be older than the end of faults.
+                        // A handed-off lease may date from before the faults ended.
                         Some(_) => options.group.is_some(),
                         None => false,
                     },
@@ -237,7 +240,7 @@ impl User {
         }
     }
 
-    /// Acquires a lock.
+    /// Tries to acquire a lock in the given `mode`, and reports the outcome to the checker.
     async fn acquire(
         &mut self,
         options: &AcquireOptions,
@@ -302,7 +305,7 @@ impl User {
         Held { guard, number }
     }
 
-    /// Registers a new guard with the checker, and returns its number there.
+    /// Registers a new guard with the checker, and returns the checker's number for it.
     fn register_guard(&self, call: usize, guard: &LockGuard, ttl: Duration) -> usize {
         let watch = guard.watch();
         let status = watch.status();
@@ -314,7 +317,7 @@ impl User {
         })
     }
 
-    /// Holds a lock for some time, and checks the guard now and then.
+    /// Holds a lock for `time`, checking the guard at random intervals.
     async fn hold(
         &mut self,
         mut held: Held,
@@ -404,7 +407,7 @@ impl User {
         is_held
     }
 
-    /// Reports why a guard is not held any more.
+    /// Reports why a guard is no longer held.
     async fn report_end(&self, held: Held) {
         let status: LeaseStatus = held.guard.watch().status();
         match status.phase {
@@ -440,7 +443,7 @@ impl User {
         });
     }
 
-    /// Lets the work of every fourth guard fail. The mark comes too late once the lease has ended.
+    /// Marks every fourth guard as failed, unless its lease has ended and it's too late to do so.
     fn sometimes_fail(&self, guard: &LockGuard, number: usize) {
         if number % 4 == 3 && guard.is_held() {
             guard.mark_failed("on purpose");
@@ -480,7 +483,7 @@ impl User {
         }
     }
 
-    /// Reads that decide nothing.
+    /// Inspects the locks. These reads don't affect any decision.
     async fn inspect_locks(&self) {
         let found = if self.plan.locks > 1 {
             let mut infos = self.store.listing("").records();
@@ -529,7 +532,7 @@ impl User {
         self.plan.processes[self.process].ttl
     }
 
-    /// Draws a timeout. It often ends while the write is in flight.
+    /// Draws a timeout, often one that expires while the write is in flight.
     fn draw_timeout(&mut self) -> Duration {
         if self.plan.processes[self.process].part == Part::Newcomer {
             return self.rng.between(self.plan.ttl * 2 / 5, self.plan.ttl * 4 / 5);
@@ -551,7 +554,7 @@ impl User {
         }
     }
 
-    /// Rests while the records of a run with pruners grow old.
+    /// In a run with pruners, sleeps through the current lull so that the records age.
     async fn sleep_through_lull(&mut self) {
         let Some(pruning) = self.plan.pruning else { return };
         let now = self.with_world(|world| world.now);
@@ -591,9 +594,9 @@ struct AcquireOptions {
     ttl: Duration,
     manual: bool,
     limited: bool,
-    /// Campaigns in the election of the same name, with default options.
+    /// Whether to campaign in the election of the same name instead, with default options.
     campaigns: bool,
-    /// Shares a lease with this group.
+    /// The hand-off group to share a lease with.
     group: Option<HandoffGroup>,
 }
 
@@ -602,7 +605,7 @@ struct Held {
     number: usize,
 }
 
-/// An operator breaks a lease.
+/// Breaks a lease as an operator.
 pub(crate) async fn break_lease(store: Store, clock: SimClock, name: &str, force: bool) {
     let lock_ = store.lock(name);
     let order = if force {
@@ -623,7 +626,7 @@ pub(crate) async fn break_lease(store: Store, clock: SimClock, name: &str, force
     }
 }
 
-/// An operator forgets the key with the number `which`.
+/// Forgets the key at index `which` as an operator.
 pub(crate) async fn forget(store: Store, clock: SimClock, which: usize) {
     let once = store.once(lock(&clock.world).plan.name_of(which));
     let is_protected = once.key() == BATCH_RECORD;
@@ -640,7 +643,7 @@ pub(crate) async fn forget(store: Store, clock: SimClock, which: usize) {
     }
 }
 
-/// A process shuts down in good order.
+/// Shuts a process down gracefully.
 pub(crate) async fn shut_down(stores: Vec<Store>, clock: SimClock, incarnation: u32) {
     for store in stores {
         store.shutdown().await;

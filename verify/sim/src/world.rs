@@ -1,9 +1,9 @@
 //! The state that all processes share: the true time, the hosts, the store, the network and the
 //! checker.
 //!
-//! The clocks and stores that the library gets must be `Send` and `Sync`, so the [`World`] is
-//! behind a mutex, although a run has only one thread. Code that holds this mutex must not call
-//! into the library in a way that reads a clock, because the clock would wait for the same mutex.
+//! The clocks and stores that the library uses must be `Send` and `Sync`, so the [`World`] is
+//! behind a mutex even though a run has only one thread. While holding this mutex, never call
+//! library code that reads a clock. The clock locks the same mutex, and would deadlock.
 
 mod hosts;
 mod observations;
@@ -32,7 +32,7 @@ use crate::trace::{Kind, Trace};
 use request::{QueuedRequest, Request};
 use route::FaultWindow;
 
-/// The shared world. The simulation has one thread, so the lock is always free.
+/// A shared handle to the world. The simulation has one thread, so the mutex is never contended.
 pub(crate) type Shared = Arc<Mutex<World>>;
 
 pub(crate) fn lock(world: &Shared) -> MutexGuard<'_, World> {
@@ -50,25 +50,25 @@ pub(crate) struct World {
     pub(crate) checker: Checker,
     pub(crate) trace: Trace,
     pub(crate) counts: Counts,
-    /// Whether all faults have ended and the users finish.
+    /// Whether all faults have ended, and the users are finishing up.
     faults_ended: bool,
-    /// Wakers of users that wait for the end of faults, by user. Tokio's channels would wake them
-    /// in any order.
+    /// The wakers of users waiting for the faults to end, by user number. We avoid tokio's
+    /// channels, which would wake them in arbitrary order.
     end_of_faults_wakers: BTreeMap<usize, Waker>,
-    /// For each fault of the schedule, whether it is applied.
+    /// For each fault in the schedule, whether it's enabled.
     pub(crate) enabled_faults: Vec<bool>,
     /// Requests by number.
     pub(crate) requests: BTreeMap<u64, Request>,
     pub(crate) fault_windows: Vec<FaultWindow>,
-    /// The end of the last lull for which the creation of a record has been held back.
+    /// The end of the most recent lull for which a record's create was held back.
     pub(crate) late_creation_due: Option<Time>,
-    /// In runs with pruners, the bodies of the creations that have been sent.
+    /// The bodies of all creates sent so far. Only tracked in runs with pruners.
     pub(crate) creations: BTreeSet<Bytes>,
-    /// Requests of the current step.
+    /// The requests made during the current step, which haven't been sent yet.
     pub(crate) outbox: Vec<QueuedRequest>,
     /// Number of requests sent.
     pub(crate) sent: u64,
-    /// Clock readings at this instant.
+    /// Number of clock reads at the current instant.
     pub(crate) readings: u64,
 }
 
@@ -148,7 +148,7 @@ impl World {
         });
     }
 
-    /// Registers a user that waits for the end of all faults. Returns whether it has come.
+    /// Returns whether the faults have ended. If not, registers `waker` to be woken when they do.
     pub(crate) fn await_end_of_faults(&mut self, user: usize, waker: &Waker) -> bool {
         if !self.faults_ended {
             self.end_of_faults_wakers.insert(user, waker.clone());
@@ -156,7 +156,7 @@ impl World {
         self.faults_ended
     }
 
-    /// Ends all faults. The caller wakes the returned wakers after it has unlocked the world.
+    /// Ends all faults. The caller must unlock the world before waking the returned wakers.
     #[must_use]
     pub(crate) fn end_faults(&mut self) -> BTreeMap<usize, Waker> {
         self.fault_windows.clear();

@@ -1,5 +1,5 @@
-//! Tests the simulation itself: runs repeat, mutants are found, and interesting events occur. The
-//! long run is `./test simulation`.
+//! Tests the simulation itself: runs are reproducible, mutants are caught, and interesting events
+//! occur. For the long run, use `./test simulation`.
 
 use std::process::Command;
 
@@ -36,7 +36,7 @@ fn everything_that_matters_happens_and_every_promise_is_kept() {
         assert_kept(&outcome);
         counts.merge(outcome.counts);
     }
-    // Rarer events need the 5,000 seeds of the command.
+    // Rarer events need the 5,000 seeds that the `leaselock-sim` program runs.
     let mut missing = missing(&counts, &Options::default());
     missing.retain(|event| !RARE.contains(event));
     assert!(missing.len() <= 3, "never happened: {missing:?}");
@@ -54,7 +54,7 @@ fn a_seed_repeats_in_any_order_and_with_a_timeline() {
     assert_eq!(forwards, backwards);
 }
 
-/// The order in which a process's runtime wakes 32 tasks that wait at one `watch` channel.
+/// Returns the order in which a process's runtime wakes 32 tasks waiting on one `watch` channel.
 fn order_of_waking(seed: u64) -> Vec<usize> {
     let runtime = seeded_runtime(seed).build().expect("needs nothing from the system");
     runtime.block_on(async {
@@ -69,7 +69,7 @@ fn order_of_waking(seed: u64) -> Vec<usize> {
         }
         drop(report);
 
-        // Tasks start in their order, so all the others are waiting when this one runs.
+        // Tasks start in spawn order, so all the others are waiting by the time this one runs.
         let waker = tokio::spawn(async move { wake.send_replace(()) });
         waker.await.expect("does not panic");
 
@@ -81,8 +81,9 @@ fn order_of_waking(seed: u64) -> Vec<usize> {
     })
 }
 
-/// A shutdown wakes several tasks in this way. Their order changes a run only for a rare seed, and for
-/// another one after each change to the library, so a comparison of whole runs could not fail.
+/// A shutdown wakes several tasks through a `watch` channel. We test their order directly, because
+/// comparing whole runs wouldn't catch a regression: the order affects only rare seeds, and which
+/// ones changes with every change to the library.
 #[test]
 #[ignore = "needs a seeded tokio: ./test simulation-tests"]
 fn the_seed_decides_in_which_order_tokio_wakes_tasks() {
@@ -140,7 +141,7 @@ fn a_schedule_is_shrunk_and_what_is_left_still_fails() {
     assert!(picture.starts_with("<svg") && picture.ends_with("</svg>\n"));
 }
 
-/// Records have the pid of their writer, which must not change the course of a run.
+/// Records contain their writer's pid, which must not affect the course of a run.
 #[test]
 #[ignore = "needs the build of ./test simulation-tests"]
 fn seeds_with_batches_repeat_in_another_process() {

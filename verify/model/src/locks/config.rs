@@ -1,8 +1,8 @@
 //! The configuration of a world: its processes, clocks and bounds.
 //!
-//! A [`Config`] describes the lock and the store. Each process follows a [`Program`], which says
-//! how fast its clock runs and how often it acquires the lock. The [`Budget`] limits the ticks and
-//! faults on one path, which keeps the number of states finite.
+//! A [`Config`] describes the lock and the store. Each process follows a [`Program`], which sets
+//! how fast its clock runs and how often it acquires the lock. The [`Budget`] limits the number of
+//! ticks and faults on any one path, which keeps the state space finite.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,68 +18,74 @@ use proto::types::token::FencingToken;
 use crate::locks::terms::action::Action;
 use crate::locks::terms::mutant::Mutant;
 
-/// A clock that is slow by the full margin, in parts per million of the true rate.
+/// The rate of a clock that is slow by the full margin, in parts per million of the true rate.
 pub(super) const SLOW_RATE: u32 = 940_000;
-/// A clock that is fast by the full margin: 12.8 % faster than the slow one.
+/// The rate of a clock that is fast by the full margin, which is 12.8 % faster than `SLOW_RATE`.
 pub(super) const FAST_RATE: u32 = 1_060_000;
-/// A budget that is never used up.
+/// An unlimited budget.
 pub(super) const ANY: u8 = u8::MAX;
 const HOUR: Duration = Duration::from_secs(3600);
-/// The clocks before the first tick.
+/// What every boot clock reads before the first tick.
 pub(super) const BOOTED: BootTime = BootTime::new(HOUR);
 const START: WallTime = WallTime::from_micros(1_795_000_000_000_000);
 
-/// One bounded world.
+/// The parameters of one bounded world.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Config {
     pub(super) kind: Kind,
     pub(super) processes: &'static [Program],
-    /// The number of stores. More than one make a quorum.
+    /// The number of stores. With more than one, the lock is a quorum lock.
     pub(super) members: u8,
     pub(super) ttl: Duration,
-    /// The true time of one tick.
+    /// The length of one tick, in true time.
     pub(super) tick: Duration,
     pub(super) budget: Budget,
-    /// The first actions of every path. Their requests succeed at once.
+    /// The *opening*: a fixed sequence of actions that every path starts with. Their requests
+    /// succeed immediately.
     pub(super) opening: &'static [Action],
-    /// What guards may ask for.
+    /// The operations that guards may submit.
     pub(super) ops: &'static [LeaseOp],
-    /// The kind of every failure of the store.
+    /// The error kind that every store failure reports.
     pub(super) failure: ErrorKind,
-    /// Turns the store-clock rule on. Every Last-Modified time is too early by this margin.
+    /// Enables the store-clock rule with this margin. Every Last-Modified time is too early by the
+    /// full margin.
     pub(super) store_clock: Option<Duration>,
-    /// How long the result of work that runs once is kept.
+    /// How long the result of a `once` run is kept.
     pub(super) retention: Option<Duration>,
     /// Whether acquisitions may take tickets at all.
     pub(super) may_queue: bool,
-    /// Whether an acquisition takes a ticket as soon as another process is in its way.
+    /// Whether an acquisition takes a ticket as soon as another process blocks it.
     pub(super) is_fair: bool,
-    /// Whether the budget is also spent on listings and on the requests for tickets. Otherwise these
-    /// succeed at once.
+    /// Whether the budget can also be spent on listings and ticket requests. Otherwise they succeed
+    /// immediately.
     pub(super) disturbs_queue: bool,
     pub(super) listings: Listings,
-    /// The tickets of waiters that have died before the first action.
+    /// The number of tickets left by waiters that died before the first action.
     pub(super) dead_tickets: u8,
-    /// How many acquisitions may pass a ticket. Counting them adds states, so few worlds do.
+    /// How many acquisitions may overtake a ticket. Counting them adds states, so few worlds set
+    /// this.
     pub(super) most_passes: Option<u8>,
-    /// The same for the requests that a process sends for the record once its wait is over.
+    /// How many requests a process may send for the record once its wait is over. Counting these
+    /// adds states too.
     pub(super) most_last_requests: Option<u8>,
-    /// Whether the record begins with four shared holders, so that a fifth makes a crowd.
+    /// Whether the record starts with four shared holders, the *bystanders*, so that a fifth holder
+    /// makes a crowd.
     pub(super) has_bystanders: bool,
-    /// Whether the record begins with a counter that is ahead of the store's clock.
+    /// Whether the record starts with a token counter that is ahead of the store's clock.
     pub(super) has_counter_ahead: bool,
-    /// Whether the update of a missing object creates it, as on older MinIO.
+    /// Whether updating a missing object creates it, as on older versions of MinIO.
     pub(super) updates_create: bool,
-    /// Whether only timers start polls and retries. Otherwise waiters poll at any time, and retry at once.
+    /// Whether polls and retries wait for their timers. Otherwise waiters may poll at any time, and
+    /// retry immediately.
     pub(super) is_timed: bool,
-    /// Whether a holder renews its lease after the deadline too, as `leaselock run` does.
+    /// Whether a holder keeps renewing its lease after the deadline, as `leaselock run` does.
     pub(super) renews_late: bool,
     /// Whether a watchdog frees the lease of a crashed holder.
     pub(super) has_watchdog: bool,
     pub(super) mutant: Option<Mutant>,
 }
 
-/// What becomes of all listings of a world, beside the faults of its budget.
+/// How all listings behave in a world, apart from any faults in its budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Listings {
     Work,
@@ -87,52 +93,53 @@ pub(super) enum Listings {
     NeverEnd,
 }
 
-/// What one process does.
+/// The behaviour of one process.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Program {
     pub(super) rate: u32,
-    /// Its acquisitions in all, and how many of them may wait or hold at once.
+    /// The total number of acquisitions. At most `tasks` of them may be waiting or holding at once.
     pub(super) acquisitions: u8,
     pub(super) tasks: usize,
     pub(super) wait: Wait,
     pub(super) mode: Mode,
     pub(super) permits: u32,
     pub(super) local_handoff: bool,
-    /// Whether it only renews its ticket for as long as a crashed process has an entry. It stands for
-    /// a waiter whose clocks never prove an expiry.
+    /// Whether the process does nothing but renew its ticket while a crashed process has an entry.
+    /// This models a waiter whose clocks never prove that a lease has expired.
     pub(super) overlooks_crashes: bool,
 }
 
-/// How often each thing may happen on one path, for all processes together.
+/// How many times each event may occur on one path, summed over all processes.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(super) struct Budget {
     pub(super) ticks: u8,
-    /// Writes that stay on their way while other things happen. All others arrive at once.
+    /// Writes that stay in flight while other things happen. All other writes arrive immediately.
     pub(super) delays: u8,
-    /// The same for reads and listings.
+    /// Like `delays`, but for reads and listings.
     pub(super) slow_reads: u8,
-    /// Listings that miss a ticket, or show a live one as expired.
+    /// Listings that omit a ticket, or show a live ticket as expired.
     pub(super) false_listings: u8,
-    /// How often the record forgets its history, as it does when many holds follow each other.
+    /// Losses of the record's history, which in practice happen after many consecutive holds.
     pub(super) forgettings: u8,
-    /// Requests that fail, time out, or are applied without an answer.
+    /// Requests that fail, time out, or are applied without a response.
     pub(super) faults: u8,
     pub(super) duplicates: u8,
-    /// Creations of the lock's record that are refused while a second copy is still on its way.
+    /// Creations of the lock's record that are refused while a second copy is still in flight.
     pub(super) hedges: u8,
-    /// Writes of the lock's record that a stranger forestalls. It has no machine, and ignores the queue.
+    /// Writes to the lock's record that lose a race to a *stranger*, an outside process that has no
+    /// state machine and ignores the queue.
     pub(super) races: u8,
     /// Callers that give up.
     pub(super) cancels: u8,
     pub(super) ops: u8,
     pub(super) crashes: u8,
-    /// Breaks that remove the entry, and breaks that wait for its holder.
+    /// Breaks that remove the entry immediately. `marks` counts those that wait for the holder.
     pub(super) breaks: u8,
     pub(super) marks: u8,
     pub(super) deletions: u8,
-    /// The versions for which pruners send a conditional delete.
+    /// Record versions for which pruners send a conditional delete.
     pub(super) prunes: u8,
-    /// Attempts to add a member to a quorum lock that is held.
+    /// Attempts to add a member to a quorum lock while it's held.
     pub(super) joins: u8,
 }
 
@@ -147,21 +154,22 @@ impl Config {
 
     pub(super) fn limit(&self) -> u32 {
         match self.kind {
-            // The bystanders leave one permit.
+            // The bystanders leave one permit free.
             Kind::Semaphore if self.has_bystanders => MAX_OWN_LEASES as u32 + 1,
             Kind::Semaphore => 2,
             _ => 1,
         }
     }
 
-    /// The clocks of a process.
+    /// Returns what the clocks of `process` read at `tick`.
     pub(super) fn clock(&self, process: u8, tick: u8) -> ClockReading {
         let rate = u64::from(self.program(process).rate);
         let elapsed = self.tick.as_millis() as u64 * u64::from(tick) * rate;
         let elapsed = Duration::from_nanos(elapsed);
-        // The worst case for the store-clock rule: the wall clock of a fast process agrees with any age.
+        // Assume the worst case for the store-clock rule: a fast process's wall clock is so far
+        // ahead that it confirms any age.
         let ahead = HOUR * u32::from(self.store_clock.is_some() && rate > 1_000_000);
-        // Waiters that arrive in the same tick would otherwise be dated to the same microsecond.
+        // Without an offset, waiters that arrive in the same tick would get the same timestamp.
         let offset = Duration::from_micros(process.into());
         ClockReading { boot: BOOTED.plus(elapsed), wall: START.plus(ahead + offset + elapsed) }
     }
@@ -170,7 +178,7 @@ impl Config {
         START.plus(self.tick * u32::from(tick))
     }
 
-    /// The config of a lease with this `ttl`.
+    /// Returns the configuration that `process` uses for a lease of `ttl`.
     pub(super) fn lease_config(&self, process: u8, ttl: Duration) -> Arc<LeaseConfig> {
         let never = PollPolicy::new().min_interval(HOUR).max_interval(HOUR);
         Arc::new(LeaseConfig {
@@ -188,7 +196,7 @@ impl Config {
         self.budget.prunes > 0
     }
 
-    /// The store's time at `tick`, as the counter of a new record.
+    /// Returns the store's time at `tick` as a token, for the counter of a new record.
     pub(super) fn token_at(&self, tick: u8) -> FencingToken {
         FencingToken::new(self.store_time(tick).micros().unsigned_abs()).expect("is a token")
     }

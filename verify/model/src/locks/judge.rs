@@ -1,9 +1,11 @@
-//! The rules by which a process trusts its guards.
+//! Decides whether a process may trust its guards.
 //!
-//! A guard is valid for most of a TTL from the time at which its last confirmed write was sent.
-//! Under a ticket, the last renewal of that ticket counts instead. A [`Judge`] applies these rules
-//! with the clock and the tickets of one process. The library keeps them in `lease/state`, which is
-//! outside the state machine, so the model has to restate them.
+//! A guard is valid for most of its TTL, measured from when its last confirmed write was sent. If
+//! it's under a ticket, the ticket's last renewal counts instead. A [`Judge`] applies these rules
+//! using one process's clock and tickets.
+//!
+//! The library implements the rules in `lease/state`, outside the state machine, so the model has
+//! to reimplement them.
 
 use proto::lease::LossReason;
 use proto::protocol::expiry::remaining;
@@ -15,24 +17,25 @@ use crate::locks::state::node::{Guard, Node};
 use crate::locks::terms::address::{AcquisitionId, Address};
 use crate::locks::terms::mutant::Mutant;
 
-/// The facts by which a process checks its guards for expiry.
+/// What one process knows when it checks its guards for expiry.
 #[derive(Clone, Copy)]
 pub(super) struct Judge<'a> {
     pub(super) config: &'a Config,
     pub(super) now: ClockReading,
     pub(super) process: u8,
-    /// Only the guards of the tickets of `process` may be taken from it, because the cache of
-    /// transitions knows nothing else of the state.
+    /// Use this only to look up the ticket guards of `process`. The transition cache's key covers
+    /// no other part of the state.
     pub(super) state: &'a State,
 }
 
 impl<'a> Judge<'a> {
-    /// Whether work may go on under this guard. Broken work may, until it has stopped or its time is over.
+    /// Returns whether work may continue under `guard`. After a break, work may continue until it
+    /// stops or its deadline passes.
     pub(super) fn trusts(&self, guard: &Guard) -> bool {
         !guard.is_released && self.is_valid(guard)
     }
 
-    /// The same, whether the guard is released or not.
+    /// Like `trusts`, but ignores whether the guard has been released.
     pub(super) fn is_valid(&self, guard: &Guard) -> bool {
         matches!(guard.loss, None | Some(LossReason::Broken { .. }))
             && !self.has_expired(guard)
@@ -49,7 +52,8 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Whether its time is over for good. A lease with late renewals is only overdue.
+    /// Returns whether `guard` has expired for good. Past its deadline, a lease that allows late
+    /// renewals is only overdue.
     pub(super) fn has_expired(&self, guard: &Guard) -> bool {
         let may_be_late = guard.renews_late && !guard.is_new_ticket;
         let ticket = guard.ticket.and_then(|id| self.ticket(id));
@@ -57,7 +61,7 @@ impl<'a> Judge<'a> {
             || !self.measured_from(guard).is_some_and(|sent| may_be_late || self.lasts(guard, sent))
     }
 
-    /// The guard of a ticket, if this process has one.
+    /// Returns this process's guard for ticket `id`, if it has one.
     pub(super) fn ticket(&self, id: AcquisitionId) -> Option<&'a Guard> {
         if id.process != self.process {
             return None;
@@ -65,12 +69,13 @@ impl<'a> Judge<'a> {
         self.state.guards(Address::owner_of(id)).first()
     }
 
-    /// Whether this process may trust a ticket now.
+    /// Returns whether this process may currently trust ticket `id`.
     pub(super) fn holds_ticket(&self, id: AcquisitionId) -> bool {
         self.ticket(id).is_some_and(|ticket| self.trusts(ticket))
     }
 
-    /// The start of its validity. `None` if its ticket is gone.
+    /// Returns the time from which the guard's validity is measured, or `None` if its ticket is
+    /// gone.
     pub(super) fn measured_from(&self, guard: &Guard) -> Option<ClockReading> {
         let Some(id) = guard.ticket else { return Some(guard.sent) };
         let ticket = self.ticket(id)?;
@@ -93,7 +98,7 @@ impl<'a> Judge<'a> {
 }
 
 impl Node {
-    /// Whether the timer of its process has a reason to run it.
+    /// Returns whether the process's timer has a reason to run this node.
     pub(super) fn is_due(&self, judge: &Judge<'_>) -> bool {
         let mut tickets = judge.state.tickets.iter().map(|(id, known)| (*id, known.ticket.id));
         self.wake.is_some_and(|wake| wake <= judge.now.boot)

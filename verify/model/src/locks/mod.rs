@@ -1,32 +1,34 @@
-//! Explores the state machine that ships, [`proto::machine::RecordMachine`], in small worlds.
+//! Model-checks the production state machine, [`proto::machine::RecordMachine`], in small worlds. A
+//! *world* is a few processes with a budget of faults.
 //!
-//! Each process has one machine for each record: the lock, its own tickets, those that it checks, or the
-//! members of a quorum. The model is all that surrounds them: callers, timers, guards, the network and
-//! the store.
+//! Each process has one machine per record that it uses: the lock, its own tickets, the tickets
+//! that it checks, or the members of a quorum. The model supplies everything around those machines:
+//! callers, timers, guards, the network and the store.
 //!
 //! # Time
-//! Time passes in ticks, and each process's clock has its own rate. The length of a tick is chosen so that a
-//! missing margin would show. A timer may run any time after it is due, or never: its process is paused.
+//! Time advances in ticks, and each process's clock runs at its own rate. Tick lengths are chosen
+//! so that a missing safety margin would be exposed. A timer may fire at any time after it's due,
+//! or never, which models a frozen process.
 //!
 //! # Bounds
-//! Each world has a [budget](config::Budget) of ticks, delays and faults, and a number of
-//! acquisitions. Within these, the search takes every order of events. It computes each transition
-//! of a machine once, and compares states by fingerprints of 64 bits.
+//! Each world has a [budget](config::Budget) of ticks, delays and faults, and a fixed number of
+//! acquisitions. Within those bounds, the search tries every interleaving of events. It computes
+//! each transition of a machine only once, and compares states by their 64-bit fingerprints.
 //!
 //! # Layers
-//! Each module imports only those below it, which `tests/it/architecture.rs` checks.
+//! Each module imports only those below it in this table. `tests/it/architecture.rs` enforces that.
 //!
 //! | module | what it is |
 //! | --- | --- |
 //! | this one | the search |
-//! | `worlds` | the worlds to explore, and those in which each mutant must be found |
+//! | `worlds` | the worlds to explore, and the world that must expose each mutant |
 //! | `world` | the steps from one state to the next, and the checks after each |
 //! | `driver` | one step of one state machine |
 //! | `judge` | whether a process trusts a guard |
 //! | `state` | one point of the search, as plain data |
 //! | `config` | the processes, clocks and bounds of a world |
-//! | `terms` | the names of steps, records, invariants, milestones and mutants |
-//! | `shared` | values that many states have in common |
+//! | `terms` | the types for steps, records, invariants, milestones and mutants |
+//! | `shared` | large values that are shared between states |
 
 mod config;
 mod driver;
@@ -52,7 +54,7 @@ use crate::locks::world::World;
 
 pub(crate) use crate::locks::worlds::{mutants, worlds};
 
-/// Explores a world breadth-first, and stops at the first broken invariant.
+/// Explores a world breadth-first, stopping at the first invariant violation.
 pub(crate) fn check(config: Config) -> Checked {
     let mut world = World::new(config);
     let (states, broken) = search(&mut world);
@@ -70,11 +72,11 @@ pub(crate) fn check(config: Config) -> Checked {
     Checked { states, events: world.milestones.counts(), violation }
 }
 
-/// Returns the number of states, and the shortest path to a broken invariant.
+/// Returns the number of states visited, and the shortest path to an invariant violation, if any.
 fn search(world: &mut World) -> (usize, Option<(Invariant, Vec<Action>)>) {
     let start = world.start();
     let mut seen: HashSet<_, FixedState> = HashSet::from_iter([fingerprint(&start)]);
-    // For each state: the number of the one before it, and the action between them.
+    // For each state, the index of its predecessor and the action that led from there.
     let mut origins: Vec<Option<(usize, Action)>> = vec![None];
     let mut queue = VecDeque::from([(0, start)]);
     while let Some((number, state)) = queue.pop_front() {
@@ -102,7 +104,8 @@ fn search(world: &mut World) -> (usize, Option<(Invariant, Vec<Action>)>) {
     (seen.len(), None)
 }
 
-/// The records of the lock with the processes of their holders, and the tickets in its queue.
+/// Summarises a state for a counterexample: the lock's records, the processes that hold them, and
+/// the tickets in the queue.
 fn summary(state: &State) -> String {
     let locks = state.objects.iter().filter(|(key, _)| matches!(key, Key::Lock(_)));
     let records = locks.map(|(key, object)| {

@@ -1,8 +1,8 @@
-//! Large values that many states share, and that compare by a fingerprint.
+//! Large values that are shared between states and compared by fingerprint.
 //!
-//! The search copies and hashes millions of states, which mostly contain the same few machines and
-//! records. [`Shared`] keeps such a value behind a reference count, with a 64-bit hash that is
-//! computed once. Copying and hashing it then cost the same whatever its size.
+//! The search clones and hashes millions of states, most of which contain the same few machines and
+//! records. [`Shared`] stores such a value behind a reference count, together with a precomputed
+//! 64-bit hash. Cloning and hashing then take constant time, whatever the value's size.
 
 use std::fmt::{Debug, Write};
 use std::hash::{BuildHasher, Hash, Hasher};
@@ -11,7 +11,8 @@ use std::rc::Rc;
 
 use foldhash::quality::FixedState;
 
-/// A value, identified by its `Debug` text. So the machine needs no other trait for the model.
+/// A reference-counted value, fingerprinted by its `Debug` output so that the state machine doesn't
+/// have to implement any other trait for the model.
 pub(super) struct Shared<T>(Rc<(u64, T)>);
 
 pub(super) fn fingerprint(value: impl Hash) -> u64 {

@@ -1,8 +1,9 @@
-//! The worlds in which the state machine is explored, and the mutants to find in them.
+//! The worlds in which the state machine is explored, and the mutants that they must expose.
 //!
-//! One world with every feature and every fault would have too many states. So each world combines
-//! a few processes with a small budget of faults, and aims at one case. It names a milestone that
-//! shows that this case occurred. Each mutant names the world in which it must break an invariant.
+//! A single world with every feature and every fault would have too many states. Each world
+//! therefore targets one scenario, with a few processes and a small budget of faults. It names a
+//! milestone, which proves that the scenario actually occurred. Each mutant names the world in
+//! which it must violate an invariant.
 
 use std::time::Duration;
 
@@ -23,24 +24,26 @@ use crate::locks::terms::address::{AcquisitionId, Address};
 use crate::locks::terms::milestone::{Milestone, Milestone as Seen};
 use crate::locks::terms::mutant::{Mutant, Mutant as M};
 
-/// This tick shows a missing contender margin. After one tick the slow holder still trusts its lease (8.93 s of
-/// 9 s). A contender without its margin would already take over (10.07 s of 10 s).
+/// A tick that exposes a missing contender margin. After one tick, the slow holder still trusts its
+/// lease (8.93 s of 9 s), while a contender without its margin would already take over (10.07 s of
+/// 10 s).
 const TICK: Duration = Duration::from_millis(9_500);
-/// This tick shows a missing holder margin. After one tick a slow holder without its margin would still trust its
-/// lease (9.4 s of 10 s). The fast contender may take over (10.6 s of 10.25 s).
+/// A tick that exposes a missing holder margin. After one tick, a slow holder without its margin
+/// would still trust its lease (9.4 s of 10 s), while the fast contender may take over (10.6 s of
+/// 10.25 s).
 const LONGER_TICK: Duration = Duration::from_millis(10_000);
-/// With this tick every lease and every kept result ends within one tick, by all clocks.
+/// A tick long enough for every lease and every retained result to expire, by all clocks.
 const ENDS_ALL: Duration = Duration::from_millis(14_500);
-/// With this tick every lease lasts for one tick and has ended after two, by all clocks.
+/// A tick such that every lease survives one tick and has expired after two, by all clocks.
 const LASTS_ONE: Duration = Duration::from_millis(8_400);
-/// The same for a lease of a [`MINUTE`], which is the longest TTL of a waiting ticket.
+/// Like `LASTS_ONE`, but for a lease of a [`MINUTE`], the maximum TTL of a waiting ticket.
 const MINUTE_LASTS_ONE: Duration = Duration::from_millis(50_400);
 const MINUTE: Duration = Duration::from_secs(60);
 /// Half of [`TICK`], for renewals and hand-offs in the middle of a lease.
 const FINE_TICK: Duration = Duration::from_millis(4_750);
-/// With this tick, a record that is not written is old enough to be pruned after one tick.
+/// A tick long enough for an untouched record to become eligible for pruning.
 const AGES_ALL: Duration = Duration::from_secs(70 * 60);
-/// The margin of a cloud's Last-Modified times.
+/// The margin of error in a cloud store's Last-Modified times.
 const STORE_MARGIN: Option<Duration> = Some(Duration::from_secs(3));
 
 const SLOW: Program = Program {
@@ -65,15 +68,15 @@ const SLOW_READER: Program = Program { mode: Mode::Shared, ..SLOW };
 
 const FIRST_HOLDS: &[Action] = &[Acquire(0)];
 const SECOND_WAITS: &[Action] = &[Acquire(0), Acquire(1)];
-/// The second process is admitted before it knows that its ticket exists. That takes one fault. The
-/// third one waits too, or the first would not list the queue.
+/// The second process is admitted before it knows that its ticket exists, which uses up one fault.
+/// The third process also waits, because otherwise the first wouldn't list the queue.
 const ADMITTED_UNHEARD: &[Action] =
     &[Acquire(0), Acquire(2), AcquireUnheard(1), Exit(0, 0, Release)];
 
-/// The first process holds the lock under its ticket, and the bystanders have gone.
+/// The first process holds the lock under its ticket, and the bystanders have left.
 const OUTLASTS_CROWD: &[Action] = &[Acquire(0), Disperse];
 
-/// A budget with only these items.
+/// Builds a budget with the given items, and zero for all others.
 macro_rules! budget {
     ($($item:ident: $count:expr),*) => { Budget { $($item: $count,)* ..NOTHING } };
 }
@@ -125,13 +128,15 @@ const LOCK: Config = Config {
     has_watchdog: false,
     mutant: None,
 };
-/// Tickets multiply the states, so the worlds with the most faults of leases do without.
+/// Disables the queue. Tickets multiply the number of states, so the worlds with the most lease
+/// faults leave them out.
 const POLLING: Config = Config { may_queue: false, ..LOCK };
 const FAIR: Config = Config { is_fair: true, disturbs_queue: true, tick: LASTS_ONE, ..LOCK };
-/// The reader joins four bystanders, and so stays under its ticket.
+/// The reader joins four bystanders to form a crowd, and so stays under its ticket.
 const CROWD: Config =
     Config { kind: Kind::RwLock, processes: &[SLOW_READER, FAST], has_bystanders: true, ..FAIR };
-/// The second process has been admitted, and does not know it yet. The third can take over at once.
+/// The second process has been admitted, but doesn't know it yet. The third can take over
+/// immediately.
 const ADMITTED: Config = Config {
     processes: &[FAST, SLOW, FAST_TRY],
     opening: &[Acquire(0), Acquire(1), Exit(0, 0, Release)],
@@ -139,10 +144,11 @@ const ADMITTED: Config = Config {
     ..FAIR
 };
 
-/// A name, the event for which the world exists, the world, and its budget.
+/// A world's name, the milestone that it must reach, its configuration and its budget.
 type Row = (&'static str, Milestone, Config, Budget);
 
-/// Each world with its name, and the event that must happen in it. A `deep` world has one more fault.
+/// Returns each world's name, required milestone and configuration. `deep` adds one fault to every
+/// budget.
 pub(crate) fn worlds(deep: bool) -> Vec<(&'static str, &'static str, Config)> {
     let rows = [
         locks(),
@@ -253,7 +259,7 @@ fn once() -> Vec<Row> {
     let short = Budget { ticks: 1, ..usual };
     let once = Config { kind: Kind::Once, ..LOCK };
     let quick = Config { tick: LONGER_TICK, ..once };
-    // Without its margin, the store's clock would show the result as expired after one tick.
+    // Without the margin, the store's clock would show the result as expired after one tick.
     let kept = Config { retention: Some(once.ttl), store_clock: STORE_MARGIN, ..once };
     let denied = Config { failure: ErrorKind::PermissionDenied, ..quick };
     vec![
@@ -283,7 +289,7 @@ fn once() -> Vec<Row> {
     ]
 }
 
-/// Several acquisitions in one process.
+/// Worlds with several acquisitions in one process.
 fn handoffs() -> Vec<Row> {
     let line = Config {
         processes: &[TWO_TASKS, FAST],
@@ -291,7 +297,7 @@ fn handoffs() -> Vec<Row> {
         opening: &[Acquire(0), Acquire(0)],
         ..LOCK
     };
-    // Only a process that has held the lock reserves tokens with an acquisition.
+    // An acquisition reserves tokens only if its process has held the lock before.
     let returning = Config {
         processes: &[Program { acquisitions: 3, ..TWO_TASKS }, FAST_TWICE],
         opening: &[
@@ -374,7 +380,7 @@ fn handoffs() -> Vec<Row> {
     ]
 }
 
-/// Waiters with tickets, in a record that is not crowded.
+/// Worlds in which waiters take tickets, and the record isn't crowded.
 fn queues() -> Vec<Row> {
     let held = Config { opening: FIRST_HOLDS, ..FAIR };
     let waiting = Config { opening: SECOND_WAITS, ..FAIR };
@@ -390,8 +396,9 @@ fn queues() -> Vec<Row> {
     let impatient = Config { processes: &[SLOW, IMPATIENT], ..held };
     let unheard = Config { processes: &[FAST, SLOW, FAST], opening: ADMITTED_UNHEARD, ..FAIR };
     let stamped = Config { store_clock: STORE_MARGIN, tick: ENDS_ALL, ..unheard };
-    // The first process has come from the queue, so its release lists it. The third waits behind the
-    // second, whose creation is still unanswered, and can now end and delete that ticket.
+    // The first process was admitted from the queue, so it lists the queue when it releases. The
+    // second is still waiting for the response to its ticket's creation. The third is queued behind
+    // that ticket, and can now end and delete it.
     const WATCHED: &[Action] = &[
         Acquire(2),
         Acquire(0),
@@ -514,10 +521,12 @@ fn queues() -> Vec<Row> {
     ]
 }
 
-/// Processes that lose races for the record, as those do that are further from the store than their rivals.
+/// Worlds in which a process loses races for the record, as happens when it's further from the
+/// store than its rivals.
 fn races() -> Vec<Row> {
     const BUSY: Program = Program { acquisitions: 5, ..FAST_TRY };
-    // The first process has a ticket, but has not set `wanted_since`. The others have passed it six times.
+    // The first process has a ticket, but hasn't set `wanted_since`. The other two have overtaken
+    // it six times.
     #[rustfmt::skip]
     const PASSED: &[Action] = &[
         Acquire(1), AcquireUnheard(0), Exit(1, 0, Release),
@@ -551,7 +560,7 @@ fn races() -> Vec<Row> {
     let trying = Config {
         processes: &[SLOW, FAST_TRY],
         opening: &[Acquire(0), Exit(0, 0, Release)],
-        // A read and a write.
+        // One read and one write.
         most_last_requests: Some(2),
         ..FAIR
     };
@@ -559,14 +568,14 @@ fn races() -> Vec<Row> {
         kind: Kind::RwLock,
         processes: &[SLOW_READER, Program { wait: Wait::Try, ..READER }],
         opening: FIRST_HOLDS,
-        // The same for each of eight races.
+        // One read and one write for each of eight races.
         most_last_requests: Some(16),
         ..trying
     };
     let limited = Config {
         processes: &[SLOW, IMPATIENT],
         opening: SECOND_WAITS,
-        // A read from before the deadline does not end the wait, so it may take a second one.
+        // A read from before the deadline doesn't end the wait, so a second read may be needed.
         most_last_requests: Some(3),
         is_fair: false,
         ..trying
@@ -611,7 +620,8 @@ fn races() -> Vec<Row> {
     ]
 }
 
-/// Queues that would stand still if everything depended on the first waiter, or on a listing.
+/// Worlds whose queue would stall if progress depended entirely on the first waiter, or on a
+/// listing.
 fn standstills() -> Vec<Row> {
     let overlooked = Config {
         processes: &[SLOW, Program { overlooks_crashes: true, ..SLOW }, FAST],
@@ -620,8 +630,9 @@ fn standstills() -> Vec<Row> {
     };
     let dead = Config { dead_tickets: 3, opening: SECOND_WAITS, ..FAIR };
     let hanging = Config { listings: Listings::NeverEnd, opening: FIRST_HOLDS, ..FAIR };
-    // Without the pauses of timers, a listing would be repeated without end. And if a tick were longer than
-    // the wait for a listing, each retry would come so late that this wait began again.
+    // Use timers, or a failed listing would be retried endlessly. The tick must also be no longer
+    // than the listing timeout. Otherwise each retry would come so late that the timeout would
+    // restart.
     let failing = Config {
         listings: Listings::Fail,
         is_timed: true,
@@ -629,7 +640,7 @@ fn standstills() -> Vec<Row> {
         tick: Duration::from_secs(4),
         ..hanging
     };
-    // After one tick, listings may start behind the tickets that were taken before it.
+    // After one tick, the start of the listings may move past the tickets taken before that tick.
     let old = Config {
         ttl: MINUTE,
         tick: MINUTE_LASTS_ONE,
@@ -686,13 +697,14 @@ fn standstills() -> Vec<Row> {
     ]
 }
 
-/// Shared holders that stay under their tickets, because four bystanders hold the lock too.
+/// Worlds in which shared holders stay under their tickets, because four bystanders also hold the
+/// lock.
 fn crowds() -> Vec<Row> {
     let held = Config { opening: FIRST_HOLDS, ..CROWD };
     let alone = Config { opening: OUTLASTS_CROWD, ..CROWD };
     let tasks = Config { processes: &[Program { mode: Mode::Shared, ..TWO_TASKS }, FAST], ..held };
     let permits = Config { kind: Kind::Semaphore, processes: &[SLOW_READER, READER], ..CROWD };
-    // The first process admits the second, before that one knows that its ticket exists.
+    // The first process admits the second before the second knows that its ticket exists.
     let unheard = Config {
         processes: &[READER, SLOW_READER, FAST_TRY],
         opening: &[AcquireUnheard(1), Acquire(0), Exit(0, 0, Release), Disperse],
@@ -766,7 +778,7 @@ fn crowds() -> Vec<Row> {
     ]
 }
 
-/// Breaks that wait for the holder to stop.
+/// Worlds with *marks*, which are breaks that wait for the holder to stop.
 fn marks() -> Vec<Row> {
     let own = Config { opening: FIRST_HOLDS, ..POLLING };
     let under_ticket = Config { opening: OUTLASTS_CROWD, ..CROWD };
@@ -801,7 +813,7 @@ fn marks() -> Vec<Row> {
 }
 
 fn quorums() -> Vec<Row> {
-    // Members are equivalent, so the first contender may as well begin with the last ones.
+    // Members are interchangeable, so we can let the first contender start with the last ones.
     const WON: &[Action] =
         &[Quorum(0, PreVote(1)), Quorum(0, PreVote(2)), Quorum(0, Vote(1)), Quorum(0, Vote(2))];
     let two = Config {
@@ -873,18 +885,20 @@ fn quorums() -> Vec<Row> {
     ]
 }
 
-/// Pruners beside holders, waiters and each other, and creations that arrive after a deletion.
+/// Worlds in which pruners run alongside holders, waiters and each other, and in which creations
+/// arrive after a deletion.
 fn pruning() -> Vec<Row> {
     let short = Config { tick: AGES_ALL, store_clock: STORE_MARGIN, ..POLLING };
-    // These leases outlast all ticks, so a holder is still at work when its record is old.
+    // These leases outlast all ticks, so a holder is still working when its record becomes old.
     let long = Config { ttl: Duration::from_secs(12 * 3600), ..short };
     let returning = Config { processes: &[SLOW, FAST_TWICE], ..long };
-    // The third process has never seen the tokens of the second.
+    // The third process has never seen the second one's tokens.
     let tries = Config { processes: &[SLOW_TRY, FAST_TRY, FAST_TRY], ..short };
     let under_ticket =
         Config { tick: AGES_ALL, store_clock: STORE_MARGIN, opening: OUTLASTS_CROWD, ..CROWD };
     let queued = Config { may_queue: true, is_fair: true, opening: SECOND_WAITS, ..short };
-    // Two readers whose creations have failed wait in the queue. The first then admits the second.
+    // Two readers fail to create the record, and wait in the queue. The first then admits the
+    // second.
     let readers = Config {
         kind: Kind::RwLock,
         processes: &[SLOW_READER, SLOW_READER, FAST_TRY],
@@ -970,7 +984,7 @@ fn pruning() -> Vec<Row> {
     ]
 }
 
-/// Every mutant, in a world that keeps all invariants without it.
+/// Returns every mutant, each in a world that satisfies all invariants without it.
 pub(crate) fn mutants() -> Vec<(&'static str, Config)> {
     let worlds = worlds(false);
     let mutated = |&(name, mutant, world): &(&'static str, Mutant, &str)| {
@@ -980,7 +994,7 @@ pub(crate) fn mutants() -> Vec<(&'static str, Config)> {
     MUTANTS.iter().map(mutated).collect()
 }
 
-/// The name of each, and the name of its world.
+/// Each mutant, with its own name and the name of its world.
 const MUTANTS: &[(&str, Mutant, &str)] = &[
     ("no read-back on conflict", M::NoReadBack, "observation"),
     ("deadline from the response", M::DeadlineFromResponse, "observation"),

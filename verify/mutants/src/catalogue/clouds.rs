@@ -1,11 +1,11 @@
-//! Mistakes in the clients of the clouds.
+//! Mutants of the cloud storage clients.
 
 use super::Mutant;
 use crate::check::Check::{Rust, Unit};
 use crate::edit::replace;
 
 pub(super) const MUTANTS: &[Mutant] = &[
-    // Undoes 4ad3e934.
+    // Reintroduces the bug fixed in 4ad3e934.
     Mutant {
         name: "redirect-followed",
         mistake: "a request follows a redirect, and takes its secrets to another server",
@@ -64,7 +64,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "None",
         )],
     },
-    // Undoes 89ed5fc5.
+    // Reintroduces the bug fixed in 89ed5fc5.
     Mutant {
         name: "login-page-is-wrong-address",
         mistake: "a redirect ends the call although the same address has worked before",
@@ -78,7 +78,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "false",
         )],
     },
-    // Undoes 1bd879b5.
+    // Reintroduces the bug fixed in 1bd879b5.
     Mutant {
         name: "missing-versions-are-outage",
         mistake: "a store that never sends versions is retried as if it were down",

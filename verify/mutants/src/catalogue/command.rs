@@ -1,11 +1,11 @@
-//! Mistakes in the command.
+//! Mutants of the CLI.
 
 use super::Mutant;
 use crate::check::Check::{Rust, Unit};
 use crate::edit::{replace, skip};
 
 pub(super) const MUTANTS: &[Mutant] = &[
-    // Undoes 17cd7a64.
+    // Reintroduces the bug fixed in 17cd7a64.
     Mutant {
         name: "wall-clock-ends-pause",
         mistake: "a paused command continues without a renewal if the wall clock is set back",
@@ -16,14 +16,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "now.wall",
         )],
     },
-    // Undoes 8d91aa27.
+    // Reintroduces the bug fixed in 8d91aa27.
     Mutant {
         name: "inner-skip-is-success",
         mistake: "work counts as done although a command within it was skipped",
         caught_by: Rust("cli", "nested::skipped_inner_command_is_no_success_of_the_outer_key"),
         edits: &[replace("cli/src/acquire/nested.rs", "!is_under_outer_once()", "true")],
     },
-    // Undoes a84977c9.
+    // Reintroduces the bug fixed in a84977c9.
     Mutant {
         name: "daemon-undoes-success",
         mistake: "a command that has succeeded runs again because it has left a daemon",
@@ -34,14 +34,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "true",
         )],
     },
-    // Undoes 07706f54.
+    // Reintroduces the bug fixed in 07706f54.
     Mutant {
         name: "hanging-item-not-failed",
         mistake: "every worker tries an item that hangs or leaves processes running",
         caught_by: Rust("cli", "each::item_that_leaves_processes_running_has_failed"),
         edits: &[replace("cli/src/supervisor/term.rs", "child.item_end()", "child.work_end()")],
     },
-    // Undoes c5f2a191.
+    // Reintroduces the bug fixed in c5f2a191.
     Mutant {
         name: "quiet-hides-missing-store",
         mistake: "with -q, a host that has no store set locks locally without a warning",
@@ -54,7 +54,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             }",
         )],
     },
-    // Undoes b1c0d95d.
+    // Reintroduces the bug fixed in b1c0d95d.
     Mutant {
         name: "settings-not-passed-on",
         mistake: "a nested command reads other settings, and may act as somebody else",
@@ -64,7 +64,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[skip("cli/src/supervisor/job.rs", "environment.set_settings(self.global)")],
     },
-    // Undoes 5fac7377.
+    // Reintroduces the bug fixed in 5fac7377.
     Mutant {
         name: "proxy-password-passed-on",
         mistake: "the password of a proxy reaches the environment of the child",

@@ -1,11 +1,11 @@
-//! Mistakes in the store in a directory.
+//! Mutants of the directory store, which keeps its objects in a file system.
 
 use super::Mutant;
 use crate::check::Check::{Rust, Unit};
 use crate::edit::{replace, skip};
 
 pub(super) const MUTANTS: &[Mutant] = &[
-    // Undoes 1348335e.
+    // Reintroduces the bug fixed in 1348335e.
     Mutant {
         name: "torn-listing-is-deletion",
         mistake: "a record counts as deleted if a share repeats an incomplete listing",
@@ -19,7 +19,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "true",
         )],
     },
-    // Undoes 230de7d6.
+    // Reintroduces the bug fixed in 230de7d6.
     Mutant {
         name: "cached-listing-kept",
         mistake: "sshfs answers from its cache if other readers get in the way of a refresh",
@@ -33,7 +33,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "self.path.exists()",
         )],
     },
-    // Undoes 7990d1c1.
+    // Reintroduces the bug fixed in 7990d1c1.
     Mutant {
         name: "frozen-creator-outlives-delete",
         mistake: "a frozen creator can publish its record after a deletion, so tokens fall",
@@ -46,7 +46,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "self.sweep(parent, &now).map_err(failed)?",
         )],
     },
-    // Undoes 25686f57.
+    // Reintroduces the bug fixed in 25686f57.
     Mutant {
         name: "failed-sweep-believed",
         mistake: "a deletion goes ahead although the files of a frozen creator have stayed",

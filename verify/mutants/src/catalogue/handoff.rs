@@ -1,4 +1,4 @@
-//! Mistakes in handing a lock to the next task of the same process.
+//! Mutants of the hand-off, which passes a lock to the next task in the same process.
 
 use super::Mutant;
 use crate::check::Check::{Rust, Simulation, Unit};

@@ -1,4 +1,4 @@
-//! Mistakes in acquiring, renewing and releasing a lease.
+//! Mutants of the code that acquires, renews and releases leases.
 
 use super::Mutant;
 use crate::check::Check::{Rust, Simulation};

@@ -1,7 +1,9 @@
-//! The mutants: mistakes that we or others have made, or that are easy to make.
+//! The catalogue of mutants. Each one injects a mistake that we or other projects have made, or
+//! that is easy to make.
 //!
-//! To add one, copy an entry in the file of its area. [`crate::edit`] explains the edits, and
-//! [`Check`] what can catch them. If it undoes a repair, name that commit above it.
+//! To add a mutant, copy an existing entry in the file for its area. [`crate::edit`] explains how
+//! to write the edits, and [`Check`] lists what can catch a mutant. If the mutant undoes a bug fix,
+//! name the fixing commit in a comment above it.
 
 mod clouds;
 mod command;

@@ -1,11 +1,11 @@
-//! Mistakes in the Node.js package.
+//! Mutants of the Node.js package.
 
 use super::Mutant;
 use crate::check::Check::Node;
 use crate::edit::{replace, skip};
 
 pub(super) const MUTANTS: &[Mutant] = &[
-    // Undoes 9f35daf5.
+    // Reintroduces the bug fixed in 9f35daf5.
     Mutant {
         name: "promises-outlive-lock",
         mistake: "the lock is released while the promises that the work has returned are pending",
@@ -15,7 +15,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace("node/ts/work.ts", "await settle(members.filter(isPromise))", "[]")],
     },
-    // Undoes 8c8141a4.
+    // Reintroduces the bug fixed in 8c8141a4.
     Mutant {
         name: "running-child-is-done",
         mistake: "work counts as done although the child process that it has returned still runs",
@@ -25,7 +25,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace("node/ts/unfinished.ts", "isUnfinishedChild(child)", "false")],
     },
-    // Undoes 21d63558.
+    // Reintroduces the bug fixed in 21d63558.
     Mutant {
         name: "stopped-abort-unheard",
         mistake: "an abort goes unnoticed if another listener stops its event",
@@ -39,7 +39,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "signal.addEventListener('abort', notifyListeners)",
         )],
     },
-    // Undoes e18a7692.
+    // Reintroduces the bug fixed in e18a7692.
     Mutant {
         name: "result-members-sorted",
         mistake: "later callers get a result with its members in another order",
@@ -49,7 +49,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace("node/ts/json.ts", "«isFingerprint» ? Object.keys(value).sort()", "true")],
     },
-    // Undoes 2fadea6e.
+    // Reintroduces the bug fixed in 2fadea6e.
     Mutant {
         name: "warnings-dropped",
         mistake: "the program never hears of missed periods or of an unsafe store",

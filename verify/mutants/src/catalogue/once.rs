@@ -1,4 +1,4 @@
-//! Mistakes in work that runs once, or once in each period.
+//! Mutants of the code that runs work once, or once per period.
 
 use super::Mutant;
 use crate::check::Check::{Rust, Simulation, Unit};

@@ -1,4 +1,4 @@
-//! Mistakes in shared locks, sets of locks, fenced objects and quorums.
+//! Mutants of shared locks, lock sets, fenced objects and quorums.
 
 use super::Mutant;
 use crate::check::Check::{Rust, Simulation};

@@ -1,11 +1,11 @@
-//! Mistakes in the Python package.
+//! Mutants of the Python package.
 
 use super::Mutant;
 use crate::check::Check::Python;
 use crate::edit::replace;
 
 pub(super) const MUTANTS: &[Mutant] = &[
-    // Undoes 2c5c9cfe.
+    // Reintroduces the bug fixed in 2c5c9cfe.
     Mutant {
         name: "work-outlives-shutdown",
         mistake: "a coroutine goes on after a shutdown has released its lock",
@@ -19,7 +19,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "lost.result() in (None, 'the store was shut down')",
         )],
     },
-    // Undoes fdc966ac.
+    // Reintroduces the bug fixed in fdc966ac.
     Mutant {
         name: "nested-future-is-done",
         mistake: "work counts as done although a future deep in its result is pending",
@@ -40,7 +40,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "False",
         )],
     },
-    // Undoes e00a6581.
+    // Reintroduces the bug fixed in e00a6581.
     Mutant {
         name: "undelivered-guard-hides-failure",
         mistake: "a thread that is cancelled at its grant hides the last holder's failure",
@@ -54,7 +54,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "drop(guard.release_shared())",
         )],
     },
-    // Undoes db7b8a10.
+    // Reintroduces the bug fixed in db7b8a10.
     Mutant {
         name: "undelivered-run-is-attempt",
         mistake: "a task that is cancelled at its grant uses up an attempt",
@@ -64,7 +64,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace("python/src/handles/run.rs", "drop(run.release_unused())", "drop(run)")],
     },
-    // Undoes ca3eda88.
+    // Reintroduces the bug fixed in ca3eda88.
     Mutant {
         name: "memory-store-copied",
         mistake: "a copy of a store in memory has locks of its own, which exclude nobody",

@@ -1,4 +1,4 @@
-//! Mistakes in the queue of waiters and their tickets.
+//! Mutants of the waiter queue and its tickets.
 
 use super::Mutant;
 use crate::check::Check::{Rust, Simulation, Unit};

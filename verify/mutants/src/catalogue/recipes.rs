@@ -1,11 +1,11 @@
-//! Mistakes in batches, elections and the status of jobs.
+//! Mutants of the recipes: batches, elections and job status.
 
 use super::Mutant;
 use crate::check::Check::{Rust, SimulationOfEach};
 use crate::edit::{insert, replace, skip};
 
 pub(super) const MUTANTS: &[Mutant] = &[
-    // Undoes b2898d99.
+    // Reintroduces the bug fixed in b2898d99.
     Mutant {
         name: "survey-believes-expired-result",
         mistake: "items never run again after their retention if responses have no date",
@@ -167,14 +167,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
         caught_by: Rust("it", "primitives::each::slow_start_hands_out_no_lost_lease"),
         edits: &[replace("src/recipes/each/batch.rs", "!run.guard().is_held()", "false")],
     },
-    // Undoes 99f67c7c.
+    // Reintroduces the bug fixed in 99f67c7c.
     Mutant {
         name: "campaign-ends-in-outage",
         mistake: "all candidates give up during an outage, so nobody leads after it",
         caught_by: Rust("it", "primitives::election::campaign_outlasts_an_outage_of_any_length"),
         edits: &[replace("src/recipes/election/mod.rs", "!self.store.has_responded()", "true")],
     },
-    // Undoes 3fb1f1bd.
+    // Reintroduces the bug fixed in 3fb1f1bd.
     Mutant {
         name: "future-period-is-all-clear",
         mistake: "a job looks healthy although a period in the future keeps it from running",
@@ -188,7 +188,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "false",
         )],
     },
-    // Undoes f5063940.
+    // Reintroduces the bug fixed in f5063940.
     Mutant {
         name: "crashed-job-looks-running",
         mistake: "a job that has crashed counts as running if responses have no date",

@@ -1,4 +1,5 @@
-//! Mistakes that only show when many tasks of one process keep using a lock.
+//! Mutants that only show up under sustained load, when many tasks in one process keep using a
+//! lock.
 
 use super::Mutant;
 use crate::check::Check::{Simulation, Unit};

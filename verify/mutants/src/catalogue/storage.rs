@@ -1,4 +1,4 @@
-//! Mistakes in reading and writing records, and faults of the store itself.
+//! Mutants of the code that reads and writes records, and faults in the store itself.
 
 use super::Mutant;
 use crate::check::Check::{FaultyStore, Rust, Simulation};

@@ -1,7 +1,7 @@
-//! Checks the count of failed attempts at the work of a key, and the limits that callers set on them.
+//! Checks a key's count of failed attempts, and the limits that callers set on attempts.
 //!
-//! Each run that goes wrong counts once, and nothing else does. A success, a new period and `forget`
-//! reset the count.
+//! Each unsuccessful run counts as one attempt, and nothing else does. The count is reset by a
+//! success, a new period or `forget`.
 
 use proto::record::EndReason;
 
@@ -13,7 +13,7 @@ use crate::clock::Time;
 use crate::host::Host;
 
 impl Checker {
-    /// Follows a write in the checker's own count, and compares the record's with that.
+    /// Updates the checker's own attempt count for `write`, and compares it with the record's.
     pub(super) fn judge_attempts(&mut self, now: Time, write: &KeyWrite<'_>) {
         let run = write.left().filter(|entry| self.is_run(entry));
         let end = run.and_then(|entry| write.after.history_entry(entry.id));
@@ -47,7 +47,7 @@ impl Checker {
         }
     }
 
-    /// Checks that the limits of `call` allow the `run` that it has got.
+    /// Checks that `call`'s attempt limits allow it to start `run`.
     pub(super) fn judge_new_attempt(
         &mut self,
         now: Time,
@@ -68,14 +68,14 @@ impl Checker {
 
         let Some(failure) = run.last_failure else { return };
         let host = &hosts[process];
-        // Its wall clock may have been set back since it decided.
+        // The host's wall clock may have been set back since the call decided to run.
         let is_disturbed = host.disturbed_at.is_some_and(|at| at >= failure.at);
         if work.limits.retry_after.is_zero() || is_disturbed {
             return;
         }
         self.counts.add("attempts after a pause");
-        // "A host's wrong clock can shorten the wait", but only by as much as it is ahead of the
-        // store's, or of the one that has dated the failure.
+        // A wrong host clock can shorten the wait, but only by as much as it's ahead of the store's
+        // clock, or of the clock that timestamped the failure.
         let by_date =
             host.clock.wall(now).since(failure.date.min(self.store_clock.wall(failure.at)));
         let passed = now - failure.at;
@@ -87,7 +87,8 @@ impl Checker {
         }
     }
 
-    /// Checks that the attempts were used up at some moment of a call that has given up.
+    /// Called when `call` gives up. Checks that the attempt limit had been reached at some point
+    /// during the call.
     pub(super) fn judge_giving_up(&mut self, now: Time, call: usize) {
         let TrackedCall { lock, began, work: asked, .. } = self.calls[call];
         let work = &self.locks[lock].work;

@@ -1,7 +1,8 @@
-//! Checks a batch of `each`, by comparing its records with the work that runs, and with what its calls
-//! report.
+//! Checks an `each` batch by comparing its records with the work that actually runs, and with what
+//! its calls report.
 //!
-//! These promises are about items. Those about a single record are left to the runs without a batch.
+//! These guarantees are about items. Guarantees about a single record are left to runs that have no
+//! batch.
 
 use std::collections::BTreeSet;
 
@@ -20,9 +21,9 @@ use crate::host::Host;
 use crate::plan::items::{BATCH_RECORD, ITEMS, record_at};
 
 impl Checker {
-    // The records.
+    // Records
 
-    /// A write of the batch's record with this `name` has been applied.
+    /// Called when a write to the batch record `name` is applied.
     pub(super) fn batch_written(&mut self, now: Time, writer: Writer, name: &str, body: &Bytes) {
         let record = match Record::decode_of(Kind::Once, body) {
             Ok(record) => record,
@@ -61,7 +62,8 @@ impl Checker {
         self.batch.disturbed = now;
     }
 
-    /// A listing that `process` has `sent` shows the `listed` records as they were at the time `as_of`.
+    /// Called when a listing shows the `listed` records as they were at `as_of`. `process` sent the
+    /// request at `sent`.
     pub(crate) fn stale_batch_listing_served(
         &mut self,
         process: usize,
@@ -69,7 +71,7 @@ impl Checker {
         as_of: Time,
         listed: &[ObjectMeta],
     ) {
-        // With a list that is long enough for a survey, a process makes one call at a time.
+        // If the item list is long enough for a survey, a process makes only one call at a time.
         let is_sender = |call: &BatchCall| call.process == process && call.began <= sent;
         let Some(call) = self.batch.calls.iter().rposition(is_sender) else { return };
 
@@ -99,7 +101,7 @@ impl Checker {
         self.batch.plan = plan;
     }
 
-    /// Checks the success that comes or goes when the record with this `name` becomes `after`.
+    /// Checks any success that is added or removed when record `name` changes to `after`.
     fn judge_success(&mut self, now: Time, name: &str, after: Option<&Record>, may_forget: bool) {
         let Some(item) = ITEMS.iter().position(|item| item.key == name) else { return };
         let mut successes = self.batch.successes.iter_mut();
@@ -135,15 +137,15 @@ impl Checker {
         }
     }
 
-    /// Whether the retention of `success` still lasts `at` that time, by the store's clock.
+    /// Whether `success` is still within its retention at time `at`, by the store's clock.
     pub(super) fn is_retained(&self, success: Success, at: Time) -> bool {
         let age = self.store_clock.measure(at.saturating_sub(success.from));
         success.retention.is_none_or(|retention| age < retention)
     }
 
-    // The work.
+    // Work
 
-    /// The work on an item begins. Returns the number of this attempt.
+    /// Called when work on an item starts. Returns the attempt's number.
     pub(crate) fn attempt_begins(&mut self, now: Time, attempt: Attempt, hosts: &[Host]) -> usize {
         let Attempt { call, item, lease, .. } = attempt;
         let process = self.batch.calls[call].process;
@@ -175,7 +177,8 @@ impl Checker {
         }
     }
 
-    /// The work of an attempt has returned. Its lease may have been renewed late since it began.
+    /// Called when an attempt's work returns. Its lease may have had a late renewal since the work
+    /// started, so we check for overlap again.
     pub(crate) fn attempt_returns(
         &mut self,
         now: Time,
@@ -190,7 +193,7 @@ impl Checker {
         }
     }
 
-    /// The work of an attempt has returned, was dropped, or has died with its process.
+    /// Called when an attempt's work has returned, been dropped, or died with its process.
     pub(crate) fn attempt_ends(&mut self, number: usize) {
         self.batch.attempts[number].is_over = true;
     }
@@ -202,7 +205,7 @@ impl Checker {
         }
     }
 
-    /// The running attempts at `item` whose processes trust their leases.
+    /// Returns the running attempts at `item` whose processes still trust their leases.
     pub(super) fn valid_attempts(
         &mut self,
         now: Time,
@@ -226,9 +229,9 @@ impl Checker {
         valid
     }
 
-    // The calls.
+    // Calls
 
-    /// Returns the number of the call.
+    /// Registers a call and returns its number.
     pub(crate) fn batch_call_begins(&mut self, call: BatchCall) -> usize {
         self.batch.calls.push(call);
         self.batch.calls.len() - 1
@@ -250,7 +253,8 @@ impl Checker {
         };
         let what = || format!("c{number}: {outcome:?}, with {report:?}");
 
-        // A call that has halted can leave items behind, although others have repaired its failures.
+        // A halted call can leave items undone, even if other calls have since completed the items
+        // that it failed.
         let has_left_items = report.done + report.open < self.batch.calls[number].list.len();
         let has_failed = !report.failures.is_empty() || (report.is_halted && has_left_items);
         if outcome.is_err() != has_failed {
@@ -267,7 +271,8 @@ impl Checker {
         let mut missing: Vec<_> =
             call.list.iter().filter(|item| !recorded.contains(item)).collect();
 
-        // A call can miss a `forget` or a deletion until the store's listing shows it: see docs/tools/each.md.
+        // A call can miss a `forget` or a deletion until it shows up in the store's listing. See
+        // docs/tools/each.md.
         if let Some(hidden) = self.batch.hidden_erasures.get(&number) {
             if report.done + missing.len() > call.list.len() {
                 self.counts.add("each: erasures hidden by a stale listing");

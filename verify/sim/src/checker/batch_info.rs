@@ -1,7 +1,7 @@
-//! Checks what `Each::inspect` counts, if all was quiet: no record changed while it read them.
+//! Checks the counts from `Each::inspect`, provided that no record changed while it was reading.
 //!
-//! It must then be exact, except about a lease or a retention of which the reader cannot tell whether
-//! it is over.
+//! The counts must then be exact, except where the reader can't tell whether a lease or a retention
+//! has expired.
 
 use std::time::Duration;
 
@@ -15,10 +15,11 @@ use crate::plan::items::ITEMS;
 
 const PROMISE: &str = "`inspect` is right once all is quiet";
 
-/// "The times that a bucket reports can be that far behind" (docs/reference/bounds.md).
+/// How far the times that a bucket reports can lag (docs/reference/bounds.md).
 const CLOCK_LAG: Duration = Duration::from_secs(4);
 
-/// For how long a lease or a result may seem to last after its end, because the store's times are coarse.
+/// How long an expired lease or result may still look current, because the store's timestamps are
+/// coarse.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(10);
 
 /// One call of `inspect`.
@@ -26,7 +27,8 @@ const EXPIRY_MARGIN: Duration = Duration::from_secs(10);
 struct Inspection<'a> {
     began: Time,
     knows_time: bool,
-    /// The reader's time of day when it began, if we are sure of that and it knows the store's.
+    /// The reader's wall time at the start of the call. `None` unless we're sure of it and the
+    /// reader knows the store's time.
     reader_time: Option<WallTime>,
     info: &'a BatchInfo,
 }
@@ -93,7 +95,7 @@ impl Checker {
             }
         }
 
-        // By its own clock, a reader can take any lease for expired.
+        // A reader that has only its own clock can mistake any lease for expired.
         if !knows_time {
             return;
         }
@@ -106,7 +108,7 @@ impl Checker {
         }
     }
 
-    /// Whether the record with this `name` has a lease of `owner` that has not clearly expired.
+    /// Whether record `name` has a lease that belongs to `owner` and hasn't clearly expired.
     fn may_seem_held(&self, name: &str, owner: &str, inspection: Inspection<'_>) -> bool {
         let Some((record, written)) = self.batch.records.get(name) else { return false };
         let Some(holder) = record.holders.first() else { return false };
@@ -125,7 +127,8 @@ impl Checker {
         for (index, item) in ITEMS.iter().enumerate() {
             let Some((record, _)) = self.batch.records.get(&item.key) else { continue };
             let is_running = info.running.iter().any(|it| it.item == item.text);
-            // A holder that is not running has crashed, which the record has not counted yet.
+            // A holder that isn't running has crashed, and the record hasn't counted that attempt
+            // yet.
             let attempts = record.attempts + record.holders.len() as u32;
             if is_running || attempts == 0 || self.batch.success_of(index).is_some() {
                 continue;

@@ -1,8 +1,10 @@
-//! Follows each call that tries to acquire a lock, from its start to its result.
+//! Tracks each call that tries to acquire a lock, from its start to its result.
 //!
-//! The checker verifies two things here. An error must be explained by something that happened in
-//! the run. And a call that failed or was dropped must not leave its entry in the record. That has
-//! a deadline, so it is scheduled as an event and checked when its time has come.
+//! This module checks two things:
+//!
+//! - Every error must be explained by something that happened in the run.
+//! - A call that failed or was dropped must not leave its entry in the record as an *orphan*.
+//!   Cleanup takes time, so this check is scheduled as an event for the cleanup deadline.
 
 use std::time::Duration;
 
@@ -48,7 +50,7 @@ impl Checker {
         self.calls.len() - 1
     }
 
-    /// A call has ended without the lock.
+    /// Called when a call ends without acquiring the lock.
     pub(crate) fn call_ends(
         &mut self,
         now: Time,
@@ -85,7 +87,7 @@ impl Checker {
         }
     }
 
-    /// Reports errors that no event of the run explains.
+    /// Reports a violation if nothing in the run explains an error of this `kind`.
     pub(crate) fn judge_error(
         &mut self,
         now: Time,
@@ -115,8 +117,8 @@ impl Checker {
         }
     }
 
-    /// Checks that a plain lock, which can do without its queue, has not failed for lack of the right
-    /// to list or delete.
+    /// Checks that a plain lock didn't fail for lack of list or delete permission. A plain lock can
+    /// work without its queue.
     pub(crate) fn judge_denial(&mut self, now: Time, call: usize, hosts: &[Host]) {
         let TrackedCall { lock, process, .. } = self.calls[call];
         if hosts[process].was_denied {
@@ -163,25 +165,25 @@ impl Checker {
         }
     }
 
-    /// Schedules a check whether an abandoned acquisition is still in the record.
+    /// Schedules a check that an abandoned acquisition has left the record.
     pub(super) fn watch_orphan(&self, now: Time, lock: usize, id: HolderId, events: &mut Events) {
         events.add(now + self.grace(), Event::Check(Check::Orphan { lock, id }));
     }
 
-    /// Time in which an abandoned acquisition must leave the record.
+    /// The time allowed for an abandoned acquisition to leave the record.
     pub(super) fn grace(&self) -> Duration {
         Duration::from_secs_f64(4.0 * self.slow_second) + self.round_trip * 8
     }
 
-    /// Time in which a process must use or remove this entry. If others have written it, the
-    /// process first has to poll.
+    /// The time allowed for a process to use or remove an entry. If another process wrote the
+    /// entry, this includes the poll by which the owner finds out.
     pub(super) fn time_to_use(&self, acquisition: &Acquisition) -> Duration {
         let poll = if acquisition.is_admitted { POLL } else { Duration::ZERO };
         self.grace() + poll.mul_f64(self.slow_second)
     }
 
-    /// Checks an entry whose call has failed or still waits. Such an entry must not stay in the
-    /// record: the process took it for a rival's, or left it behind (hazards H1, H2).
+    /// Checks an entry whose call has failed or is still waiting. If such an entry stays in the
+    /// record, its process has either mistaken it for a rival's or left it behind (hazards H1, H2).
     fn check_orphan(
         &mut self,
         now: Time,
@@ -213,14 +215,14 @@ impl Checker {
             {
                 return;
             }
-            // A call for two locks holds one while it waits for the next, and releases it if that
-            // is lost.
+            // A call for two locks holds one while it waits for the next, and releases it if it's
+            // lost.
             CallState::Acquired(_) | CallState::Pending if call.with.is_some() => return,
             CallState::Acquired(_) | CallState::Pending => applied,
             CallState::Dead => return,
         };
         if now < since + self.grace() {
-            // The call has ended since. Another check follows.
+            // The call ended after this check was scheduled, and has scheduled another.
             return;
         }
         let due = applied + self.time_to_use(acquisition);
@@ -228,22 +230,23 @@ impl Checker {
             return events.add(due, Event::Check(Check::Orphan { lock, id }));
         }
         let late_until = host.troubled_until();
-        // A process tries to undo an entry for at least 0.9 of its lease. Its clock may be fast,
-        // and it pauses between attempts. After that the entry expires.
+        // A process keeps trying to clean up an entry for at least 0.9 of its TTL, and then lets it
+        // expire. We use less, because its clock may be fast and it backs off between attempts.
         let patience = ttl.mul_f64(0.7);
-        // An acquisition that ended before its call has been undone since. A vote ends with its round, so its time
-        // counts from its write. If the store fails to answer for that long, "the lock is free when the lease expires".
+        // If an acquisition ended before its call did, cleanup began at that point. A quorum vote
+        // ends with its round, so its time counts from its write. If the store is unresponsive for
+        // that long, the lock is freed by lease expiry instead.
         let vote =
             tracked.acquisitions.get(&id).filter(|_| tracked.quorum_role == QuorumRole::Member);
         let ended = vote.map_or(applied, |vote| vote.sent);
         let unending = match call.state {
             CallState::GivenUp(at) => late_until > at.min(ended) + patience,
-            // It has given up this id, and has got the lock under another.
+            // The call abandoned this id and acquired the lock under another.
             CallState::Acquired(_) => late_until > ended + patience,
             CallState::Pending | CallState::Dead => false,
         };
-        // A call for two locks may have lost one while it waited for the next. That entry expires,
-        // too.
+        // A call for two locks may have lost one while waiting for the next. That entry is also
+        // left to expire.
         let lost = call.with.is_some() && late_until > applied;
         if call.limited || unending || lost {
             return;
@@ -254,7 +257,7 @@ impl Checker {
             if is_watched {
                 self.watch_orphan(now.max(late_until), lock, id, events);
             }
-            // The process needs some time after its recovery.
+            // Give the process some time after it recovers.
             let settled = late_until + Duration::from_secs_f64(3.9 * self.slow_second);
             let poll = self.time_to_use(acquisition) - self.grace();
             if host.state == State::Paused || now < settled + poll + self.round_trip * 8 {
@@ -263,11 +266,11 @@ impl Checker {
         }
         let state = call.state;
         if let Some(ticket) = ticket {
-            // A process undoes entries only while it holds their ticket. A lost ticket is not
+            // A process cleans up entries only while it holds their ticket. A lost ticket isn't
             // renewed, and its entries have no owner.
             let Some(renewed) = self.tickets.renewed(ticket) else { return };
             if renewed < since.max(late_until) + self.grace() {
-                // Two checks after each one would double their number again and again.
+                // Schedule at most one follow-up, or the number of checks would keep doubling.
                 if !is_watched && now < since.max(late_until) + self.ttl * 4 {
                     self.watch_orphan(now, lock, id, events);
                 }

@@ -1,10 +1,15 @@
-//! Checks mutual exclusion: which guards are trusted, and when.
+//! Checks mutual exclusion by tracking which guards are trusted, and when.
 //!
-//! A guard is trusted while its process runs, its status says that it is held, and its deadline has not passed
-//! by that process's own clocks. At most one guard of a lock may be trusted, and its entry must be
-//! in the record. The checker tests this after writes and whenever a user reports on its guard. It
-//! also checks that every loss has a reason and is reported in time, that a lost guard is never
-//! held again, and that an overdue one is held again only after a renewal.
+//! A guard is *trusted* while its process is running, its status says that it's held, and its
+//! deadline hasn't passed by that process's own clocks. At most one guard per lock may be trusted,
+//! and its entry must be in the record. We check this after writes, and whenever a user reports on
+//! its guard.
+//!
+//! This module also checks that:
+//!
+//! - every loss has a cause and is reported in time;
+//! - a lost guard is never held again;
+//! - an overdue guard is held again only after a renewal.
 
 use std::time::Duration;
 
@@ -20,12 +25,12 @@ use super::ledger::users::{CallState, Claim, Observer, TrackedGuard};
 use crate::clock::{Time, with_fixed_reading};
 use crate::host::{Host, State};
 
-/// Time in which the library notices a clock jump or a pause. It checks the clocks every
+/// The time allowed for the library to notice a clock jump or a pause. It checks the clocks every
 /// second.
 pub(super) const NOTICING: Duration = Duration::from_millis(1200);
 
 impl Checker {
-    /// A call has acquired a lock.
+    /// Called when a call acquires a lock. Returns the new guard's number.
     #[allow(clippy::too_many_arguments, reason = "what is known of a guard")]
     pub(crate) fn guard_begins(
         &mut self,
@@ -87,7 +92,7 @@ impl Checker {
         self.guards.len() - 1
     }
 
-    /// A holder has checked its guard.
+    /// Called when a holder checks its guard. `held` is what the guard reported.
     pub(crate) fn guard_checked(&mut self, now: Time, number: usize, held: bool, hosts: &[Host]) {
         self.refresh(now, number, hosts);
         let guard = &self.guards[number];
@@ -113,7 +118,7 @@ impl Checker {
         self.check_trust(now, lock, hosts);
     }
 
-    /// Takes a newer status of a guard, and checks the step from the last one.
+    /// Stores a guard's new status, and checks the transition from the previous one.
     pub(crate) fn update_guard_status(&mut self, now: Time, number: usize, status: LeaseStatus) {
         let before = std::mem::replace(&mut self.guards[number].status, status.clone());
         let guard = &self.guards[number];
@@ -124,7 +129,8 @@ impl Checker {
             (_, Some(_)) if tracked.is_polled => "leases under tickets",
             _ => "leases",
         };
-        // The status of a pair mixes two leases, so it may hide the renewal of one.
+        // A guard for two locks combines both leases in its status, which may hide a renewal of
+        // one.
         let is_pair = self.other_acquisition(acquisition).is_some();
         let what = || format!("p{process}'s {id}");
 
@@ -148,7 +154,7 @@ impl Checker {
         }
     }
 
-    /// A holder has lost its lease.
+    /// Called when a holder loses its lease.
     pub(crate) fn guard_lost(
         &mut self,
         now: Time,
@@ -161,7 +167,7 @@ impl Checker {
         self.judge_loss(now, number, reason, hosts);
     }
 
-    /// A detached lease was resumed.
+    /// Called when a detached lease is resumed.
     pub(crate) fn guard_resumed(
         &mut self,
         now: Time,
@@ -181,7 +187,7 @@ impl Checker {
         self.check_trust(now, lock, hosts);
     }
 
-    /// A detached lease was released, or the library reported it lost.
+    /// Called when a detached lease is released, or the library reports it lost.
     pub(crate) fn detached_guard_ended(&mut self, now: Time, number: usize) {
         let guard = &self.guards[number];
         let (id, process) = (guard.id, guard.process);
@@ -194,7 +200,7 @@ impl Checker {
         }
     }
 
-    /// A guard has ended, some time after its holder checked it last.
+    /// Called when a guard has ended, at some point since its holder last checked it.
     pub(crate) fn guard_ends(&mut self, now: Time, number: usize, hosts: &[Host]) {
         self.refresh(now, number, hosts);
         self.guard_disappears(number);
@@ -204,12 +210,12 @@ impl Checker {
         self.locks[lock].recording.add(user, UserEvent::Ended);
     }
 
-    /// A holder has marked its guard as failed.
+    /// Called when a holder marks its guard as failed.
     pub(crate) fn guard_failed(&mut self, number: usize) {
         self.guards[number].has_failed = true;
     }
 
-    /// A holder begins to release its lock. From now on the guard must not be held.
+    /// Called when a holder starts to release its lock. From now on, the guard must not be held.
     pub(crate) fn guard_releasing(&mut self, number: usize) {
         let guard = &self.guards[number];
         let (lock, user, token) = (guard.lock, guard.user, self.token_of(number));
@@ -217,7 +223,7 @@ impl Checker {
         self.guards[number].releasing = true;
     }
 
-    /// A release has ended. `None` means that the caller dropped it.
+    /// Called when a release ends. `release` is `None` if the caller dropped the future.
     pub(crate) fn guard_released(
         &mut self,
         now: Time,
@@ -263,8 +269,8 @@ impl Checker {
         }
     }
 
-    /// Ends a guard whose process died, or that its holder dropped. It ended some time after its
-    /// last check.
+    /// Ends a guard whose process died or whose holder dropped it. In the history, the hold ends at
+    /// some point after the guard's last check.
     pub(super) fn guard_disappears(&mut self, number: usize) {
         let token = self.token_of(number);
         let guard = &mut self.guards[number];
@@ -275,7 +281,8 @@ impl Checker {
         }
     }
 
-    /// Checks the guards of a resumed process. They may be wrong only now.
+    /// Checks the guards of a process that has just resumed. They weren't trusted while it was
+    /// paused, so they can only be found wrong now.
     pub(crate) fn process_resumed(&mut self, now: Time, process: usize, hosts: &[Host]) {
         for lock in 0..self.locks.len() {
             if self
@@ -336,8 +343,8 @@ impl Checker {
         }
     }
 
-    /// Checks that all earlier guards were reported lost or overdue when a new holder acquires. This holds
-    /// only for running processes.
+    /// Called when a new holder acquires the lock. Checks that every earlier guard in a running
+    /// process has been reported lost or overdue.
     pub(super) fn check_losses_reported(&mut self, now: Time, lock: usize, hosts: &[Host]) {
         for number in 0..self.guards.len() {
             let guard = &self.guards[number];
@@ -374,8 +381,8 @@ impl Checker {
         let acquisition = tracked.acquisitions.get(&id);
         let with = self.other_acquisition(acquisition);
         let both = || [acquisition, with].into_iter().flatten();
-        // After a person has deleted the record, a stale listing can admit the guard's old ticket again.
-        // We then only know the new entry, but the guard's own has left.
+        // After the record is deleted by hand, a stale listing can get the guard's old ticket
+        // admitted again. We then know only the new entry, but the guard's own entry has left.
         let was_replaced = both().any(|acquisition| acquisition.applied > guard.began);
         let left = was_replaced || both().any(|acquisition| acquisition.left.is_some());
         let word = format!("{reason:?}");
@@ -399,8 +406,8 @@ impl Checker {
                 let with = call.map(|call| &self.locks[self.calls[call].lock]);
                 tracked.deleted.is_some() || with.is_some_and(|with| with.deleted.is_some())
             }
-            // A late renewal may meet a delayed copy of its ticket's creation, "whose count of
-            // renewals differs", as a clone's does (hazard H66).
+            // A late renewal may find a delayed duplicate of its ticket's create. The duplicate has
+            // a different renewal count, so it looks like a clone's write (hazard H66).
             LossReason::Cloned => {
                 let ticket = acquisition.and_then(|acquisition| acquisition.ticket);
                 ticket.is_some_and(|ticket| self.tickets.is_copy(ticket))
@@ -437,13 +444,16 @@ impl Checker {
     }
 }
 
-/// The next change that `watch` has to report. This does not ask for its status, because that would
-/// read the clocks. The watch of a shared lease may read them too, so they return a fixed `reading`.
+/// Returns the next status change that `watch` has to report, if any.
+///
+/// We don't ask for the current status, because that would read the clocks. The watch of a shared
+/// lease may read them anyway, so they're fixed at `reading` during the call.
 pub(super) fn next_status(watch: &mut LeaseWatch, reading: ClockReading) -> Option<LeaseStatus> {
     with_fixed_reading(reading, || tokio::task::unconstrained(watch.changed()).now_or_never())
 }
 
-/// This does not ask the library's `LeasePhase::is_held`, which is among the things to check.
+/// Whether `status` says that the lease is held. Deliberately avoids `LeasePhase::is_held`, which
+/// is itself under test.
 pub(super) fn is_held(status: &LeaseStatus) -> bool {
     matches!(status.phase, LeasePhase::Held | LeasePhase::AtRisk)
 }
@@ -456,7 +466,7 @@ pub(super) fn has_ended(status: &LeaseStatus) -> bool {
     !is_held(status) && !is_overdue(status)
 }
 
-/// Whether a running process would trust the guard, by its own clocks.
+/// Whether the guard's process is running and would trust the guard, by its own clocks.
 pub(super) fn trusts(guard: &TrackedGuard, now: Time, hosts: &[Host]) -> bool {
     trusts_status(&guard.status, now, &hosts[guard.process])
 }

@@ -1,8 +1,8 @@
-//! Checks who may hold a lock together, and who may remove a holder.
+//! Checks which holders may share a lock, and who may remove a holder.
 //!
-//! Each applied write of a lock's record is compared with the record before it. A new holder must
-//! have room. A holder whose ticket is open may be removed only for a reason, such as a release or a
-//! break.
+//! Each write applied to a lock's record is compared with the previous version. There must be
+//! capacity for every new holder. A holder whose ticket is open may be removed only for a reason,
+//! such as a release or a break.
 
 use proto::record::{EndReason, HolderEntry, Kind, Mode, Record};
 
@@ -21,14 +21,14 @@ impl TrackedLock {
         Self::polled(member.kind(), format!("{}.lock", member.name()))
     }
 
-    /// A lock whose guards the checker polls.
+    /// Creates a tracked lock whose guards the checker polls.
     pub(super) fn polled(kind: Kind, key: String) -> Self {
         let history_unchecked = kind != Kind::Lock;
         Self { is_polled: true, history_unchecked, ..Self::new(kind, key) }
     }
 }
 
-/// Difference that a write makes to the holders.
+/// The holders that one write adds and removes.
 struct Change<'a> {
     entered: Vec<&'a HolderEntry>,
     left: Vec<&'a HolderEntry>,
@@ -43,7 +43,7 @@ impl<'a> Change<'a> {
 }
 
 impl Checker {
-    /// Checks a write that replaces the record `before` of a lock.
+    /// Checks a write that changes a lock's record from `before` to `after`.
     pub(super) fn judge_holders(
         &mut self,
         now: Time,
@@ -55,8 +55,8 @@ impl Checker {
         let tracked = &mut self.locks[lock];
         tracked.largest_limit = tracked.largest_limit.max(after.limit);
         let is_free = before.is_some_and(|before| before.holders.is_empty());
-        // A forced break that has found the lock free still empties the queue if a waiter beats it:
-        // see "Order of arrival" in docs/reference/bounds.md.
+        // A forced break that found the lock free still empties the queue, even if a waiter
+        // acquires the lock first. See "Order of arrival" in docs/reference/bounds.md.
         let breaks_nobody = before
             .is_some_and(|before| before.holders == after.holders && before.breaks == after.breaks);
         if writer.operator && (is_free || breaks_nobody) {
@@ -88,7 +88,7 @@ impl Checker {
         }
     }
 
-    /// Checks that there is room for new holders.
+    /// Checks that the lock has capacity for its new holders.
     fn judge_room(&mut self, now: Time, after: &Record, change: &Change<'_>) {
         if change.entered.is_empty() {
             return;
@@ -103,7 +103,7 @@ impl Checker {
         }
     }
 
-    /// Checks that each holder that left was released or broken, or that its ticket has ended.
+    /// Checks that each removed holder was released or broken, or that its ticket has ended.
     fn judge_leavers(
         &mut self,
         now: Time,
@@ -117,16 +117,16 @@ impl Checker {
                 continue;
             }
             let own = self.process_of_entry(lease) == Some(writer.process);
-            // An entry that ends by time is checked against the deadline of its guard.
+            // An entry that expires by time is checked against its guard's deadline instead.
             let by_time = lease.ticket.is_none() || lease.is_final;
             let over = by_time || lease.ticket_id().is_some_and(|id| self.tickets.is_over(id));
-            // A waiter that gives up, and a holder in a crowd, only delete their tickets.
+            // A waiter that gives up just deletes its ticket, and so does a holder in a crowd.
             let is_deleted = lease.ticket_id().is_some_and(|id| self.tickets.was_deleted(id));
 
             let ended = after.history_entry(lease.id).map(|past| &past.ended);
             let fine = match ended {
                 Some(EndReason::Released) => own || (is_deleted && lease.mode == Mode::Shared),
-                // Only the holder knows this of its work.
+                // Only the holder can know that its work failed or was interrupted.
                 Some(EndReason::Failed | EndReason::Interrupted) => own,
                 Some(EndReason::Abandoned) => own || is_deleted,
                 Some(EndReason::Expired) => over,
@@ -134,7 +134,7 @@ impl Checker {
                     self.tickets.is_marked(lease.id) && (own || over || writer.may_free(lease))
                 }
                 Some(_) => false,
-                // More holders have left at once than the history has room for.
+                // More holders left in one write than the history can list.
                 None => own || over || writer.may_free(lease),
             };
             if !fine {
@@ -206,7 +206,7 @@ impl Checker {
         }
     }
 
-    /// Counts the pause of a process that holds a lock in a crowd.
+    /// Called when a process is paused. Counts the pause if the process is a holder in a crowd.
     pub(crate) fn process_paused(&mut self, process: usize) {
         let records = self.locks.iter().filter_map(|tracked| tracked.record.as_ref());
         let mut holders =
@@ -216,7 +216,7 @@ impl Checker {
         }
     }
 
-    /// The process of the call, or of the group of calls, for which an entry was made.
+    /// Returns the process of the call, or hand-off group, that an entry was written for.
     pub(super) fn process_of_entry(&self, lease: &HolderEntry) -> Option<usize> {
         match call_of(&lease.owner) {
             Some(call) => Some(self.calls[call].process),

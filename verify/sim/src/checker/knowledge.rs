@@ -1,5 +1,5 @@
-//! What a holder learns from its guard: that the lock is still its own, how the last hold ended, and that another
-//! user waits.
+//! Checks what a guard tells its holder: that it still holds the lock, how the previous hold ended,
+//! and that another user is waiting.
 
 use leaselock::clock::WallTime;
 use proto::record::{EndReason, HolderEntry, PastHolder};
@@ -9,7 +9,7 @@ use super::ledger::users::{CallState, Writer};
 use crate::clock::Time;
 
 impl Checker {
-    /// A holder has confirmed its lock, by a read that was sent after `began`.
+    /// Called when a holder confirms its lock with a read that was sent after `began`.
     pub(crate) fn confirmed(&mut self, now: Time, number: usize, began: Time) {
         self.counts.add("confirmations");
         let guard = &self.guards[number];
@@ -22,12 +22,12 @@ impl Checker {
         }
     }
 
-    /// A holder reads how the hold before its own ended.
+    /// Checks what a holder is `told` about how the previous hold ended.
     pub(crate) fn judge_previous(&mut self, now: Time, number: usize, told: Option<PastHolder>) {
         let guard = &self.guards[number];
         let (tracked, id, process) = (&self.locks[guard.lock], guard.id, guard.process);
         let Some(own) = tracked.acquisitions.get(&id) else { return };
-        // A lock that is handed on inside a process has no hold before it in the record.
+        // After a hand-off within a process, the previous hold isn't in the record.
         if own.handoff.is_some() || tracked.deleted.is_some_and(|at| at >= own.applied) {
             return;
         }
@@ -36,10 +36,11 @@ impl Checker {
             .acquisitions
             .iter()
             .filter(|(other, past)| **other != id && (since..=own.applied).contains(&past.applied));
-        // A run hears of the last run. A plain hold in between must not hide how that has ended.
+        // A run is told about the previous run. A plain hold in between must not hide its outcome.
         let is_run = tracked.work.runs.contains_key(&id);
         let before = before.filter(|(other, _)| !is_run || tracked.work.runs.contains_key(other));
-        // An abandoned hold had no guard, which is checked when it ends. So it says nothing about work.
+        // Skip abandoned holds. They never had a guard (we check that when they end), so they say
+        // nothing about the work.
         let mut before: Vec<_> = before.collect();
         before.sort_by_key(|(_, past)| past.token);
         let last =
@@ -64,7 +65,7 @@ impl Checker {
         }
     }
 
-    /// A guard says that another user has waited for the lock `since` that time.
+    /// Checks a guard's report that another user has been waiting for the lock since `since`.
     pub(crate) fn judge_wanted(&mut self, now: Time, number: usize, since: WallTime) {
         self.counts.add("holders that knew of a waiter");
         let guard = &self.guards[number];
@@ -79,8 +80,9 @@ impl Checker {
             };
             other.lock == lock && own.call != Some(call) && until >= own.applied
         });
-        // The value may also come from a listing, which can show a waiter that has left.
-        // A call for the work of a key has no ticket, and may not have cleared `wanted_since` yet.
+        // `since` may also come from a listing, which can show a waiter that has already left. Or
+        // it may come from a call for a key's work, which has no ticket and may not have cleared
+        // `wanted_since` yet.
         let is_set_by_run = self.locks[lock].work.wanted_since.contains(&since);
         if !waited && !is_set_by_run && !self.is_time_of_a_ticket(lock, since, own.call) {
             self.violate(now, "a lock is wanted only if another user waits", || {
@@ -89,23 +91,25 @@ impl Checker {
         }
     }
 
-    /// How a hold ended, going by the author of the write that removed it. `None` if its own process may have
-    /// released it, or taken over after it expired.
+    /// Infers how a hold ended from who wrote the change that removed it. Returns `None` if the
+    /// holder's own process may have either released it, or taken it over after it expired.
     pub(super) fn end_of(
         &self,
         lease: &HolderEntry,
         call: Option<usize>,
         writer: Writer,
     ) -> Option<EndReason> {
-        // The owner of a ticket ends an entry by deleting that, and another process then removes it.
+        // A ticket's owner ends an entry by deleting the ticket, and another process then removes
+        // the entry.
         let is_deleted = lease.ticket_id().is_some_and(|ticket| self.tickets.was_deleted(ticket));
         let is_own =
             is_deleted || call.is_none_or(|call| self.calls[call].process == writer.process);
         if writer.operator {
             return Some(EndReason::Broken);
         }
-        // A break whose mark has reached only the ticket is not complete, and its caller was not told otherwise.
-        // The holder may not have read that mark yet, or may have left its ticket before. Contenders never read it.
+        // If a break has marked only the ticket, it's incomplete, and its caller wasn't told that
+        // it succeeded. The holder may not have read the mark yet, or may have left its ticket
+        // earlier. Contenders never read that mark.
         if self.tickets.is_marked(lease.id) {
             return None;
         }

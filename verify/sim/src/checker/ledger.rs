@@ -1,5 +1,5 @@
-//! What the checker remembers of a run, as plain data. The modules above fill it in and judge by
-//! it.
+//! The checker's record of a run, as plain data. The other checker modules fill it in and base
+//! their checks on it.
 
 pub(super) mod batch;
 pub(super) mod history;

@@ -1,8 +1,10 @@
-//! Checks hand-offs, in which users of one opened store pass a lease on without writing the record.
+//! Checks hand-offs, in which the users of one opened store (a *group*) pass a lease on without
+//! writing the record.
 //!
-//! The record shows one entry for all of these holders, so the checker follows the lease through
-//! their guards. Each token must have been reserved by a write, and tokens must rise. A process may
-//! pass a lease on for only a limited time, and must hand on or release a lease that has no holder.
+//! The record shows a single entry for all of these holders, so the checker follows the lease
+//! through their guards. Each token must have been reserved by a write, and tokens must increase. A
+//! process may keep handing off a lease for only a limited time, and must hand off or release a
+//! lease that has no holder.
 
 use leaselock::{HolderId, LeaseStatus, LossReason};
 use proto::record::Kind;
@@ -15,8 +17,8 @@ use crate::clock::Time;
 use crate::events::{Check, Event, Events};
 use crate::host::{Host, State};
 
-/// A process hands a lease on for at most 5 s before other processes get a chance (hazard H29).
-/// The rest allows for rounding of the simulated clocks.
+/// A process hands off a lease for at most 5 s before other processes get a chance (hazard H29).
+/// The excess allows for rounding in the simulated clocks.
 const MAX_BATCH: Time = Time::from_micros(5_000_010);
 
 impl Checker {
@@ -41,7 +43,8 @@ impl Checker {
         }
     }
 
-    /// Finds the lease that a new guard of a group holds, and checks the hand-off.
+    /// Checks the hand-off to a new guard in a group, and returns the id of the lease that it
+    /// holds.
     pub(super) fn find_handoff_lease(
         &mut self,
         now: Time,
@@ -104,7 +107,7 @@ impl Checker {
         lease
     }
 
-    /// Checks that a new guard has a larger token than all trusted guards before it.
+    /// Checks that a new guard's token is larger than that of every earlier trusted guard.
     pub(super) fn judge_entry(&mut self, now: Time, number: usize, token: u64, hosts: &[Host]) {
         let guard = &self.guards[number];
         let (lock, process) = (guard.lock, guard.process);
@@ -123,7 +126,8 @@ impl Checker {
         }
     }
 
-    /// Notes that a user of a group stopped holding. With `loss`, the lease was lost.
+    /// Notes that a user in a group has stopped holding the lease. `loss` is set if the lease was
+    /// lost.
     pub(super) fn handoff_holder_left(
         &mut self,
         now: Time,
@@ -149,14 +153,14 @@ impl Checker {
         }
     }
 
-    /// Whether a user of the group waits for this lock.
+    /// Whether any user in `group` is waiting for `lock`.
     pub(super) fn group_waits(&self, lock: usize, group: HandoffGroup) -> bool {
         self.calls.iter().rev().any(|call| {
             call.lock == lock && call.group == Some(group) && call.state == CallState::Pending
         })
     }
 
-    /// Whether a user of the group holds this lock.
+    /// Whether any user in `group` holds `lock`.
     pub(super) fn group_holds(&self, lock: usize, group: HandoffGroup) -> bool {
         let its = |id: &HolderId| {
             let acquisition = self.locks[lock].acquisitions.get(id);
@@ -166,8 +170,8 @@ impl Checker {
         self.guards.iter().any(|guard| guard.lock == lock && !guard.over && its(&guard.id))
     }
 
-    /// Whether a user in this process waits behind another of its group, who holds the lock or
-    /// contends for the whole group.
+    /// Whether a user in `process` is queued behind another user in its group, who either holds the
+    /// lock or is contending on the group's behalf.
     pub(crate) fn has_queue(&self, process: usize) -> bool {
         let waiting = self.calls.iter().filter(|call| call.state == CallState::Pending);
         let waiting = waiting.filter_map(|call| Some((call.lock, call.group?)));
@@ -186,8 +190,9 @@ impl Checker {
         }
     }
 
-    /// Whether a lost lease has left this entry's ticket to expire, and a person has then deleted the
-    /// record. Nothing shows any more that the ticket has had its turn, so others admit it again.
+    /// Whether this entry's ticket was left to expire by a lost lease, and the record was then
+    /// deleted by hand. Nothing shows that the ticket has had its turn any more, so other processes
+    /// admit it again.
     fn is_under_ticket_of_lost_lease(&self, lock: usize, acquisition: &Acquisition) -> bool {
         let Some(ticket) = acquisition.ticket else { return false };
         self.locks[lock].acquisitions.values().any(|earlier| {
@@ -196,8 +201,8 @@ impl Checker {
         })
     }
 
-    /// Checks a shared lease without a holder. Its process must have handed it on or released it,
-    /// unless it was lost.
+    /// Checks a shared lease that has no holder. Unless the lease was lost, its process must have
+    /// handed it off or released it.
     pub(super) fn check_unused(
         &mut self,
         now: Time,
@@ -226,7 +231,7 @@ impl Checker {
         }
         let since = handoff.left.unwrap_or(acquisition.applied);
         let late_until = host.troubled_until();
-        // A process may have failed to delete a ticket, which others then admit.
+        // The process may have failed to delete a ticket, which another process then admitted.
         let opened = acquisition.ticket.and_then(|ticket| self.tickets.opened(ticket));
         if late_until > opened.unwrap_or(acquisition.applied) {
             return;

@@ -1,5 +1,5 @@
-//! Two locks at once. The checker tracks them as two calls and two guards. Both guards are lost
-//! together.
+//! Tracks calls that acquire two locks at once. The checker treats each as two calls and two
+//! guards. Both guards are lost together.
 
 use leaselock::HolderId;
 use leaselock::inspect::Owner;
@@ -10,8 +10,8 @@ use super::ledger::users::{Mode, call_of};
 use crate::clock::Time;
 
 impl Checker {
-    /// Registers a call for the first two locks. Returns the first of its two numbers, one for each
-    /// lock.
+    /// Registers a call for the first two locks. The call gets one number per lock, and this
+    /// returns the first.
     pub(crate) fn calls_begin(
         &mut self,
         now: Time,
@@ -27,8 +27,8 @@ impl Checker {
         first
     }
 
-    /// Finds the acquisition by its token, because a guard of several locks does not report its
-    /// ids. An unknown token gets an id that was never in the record.
+    /// Looks up an entry's id by its token, because a guard for several locks doesn't expose its
+    /// ids. For an unknown token, returns an id that was never in the record.
     pub(crate) fn entry_of(&self, call: usize, token: u64) -> HolderId {
         let entries = &self.locks[self.calls[call].lock].acquisitions;
         let is_it = |entry: &Acquisition| (entry.call, entry.token) == (Some(call), token);
@@ -36,14 +36,15 @@ impl Checker {
         found.unwrap_or(HolderId::from_random(0))
     }
 
-    /// The call behind an entry of this lock. One label may mean two calls.
+    /// Returns the call that `owner`'s entry in `lock` belongs to. One label may stand for two
+    /// calls, one per lock.
     pub(super) fn call_on(&self, lock: usize, owner: &Owner) -> Option<usize> {
         let call = call_of(owner)?;
         let with = self.calls.get(call).and_then(|call| call.with);
         with.filter(|with| self.calls[*with].lock == lock).or(Some(call))
     }
 
-    /// The last acquisition of the other lock by the same call.
+    /// Returns the same call's latest acquisition of the other lock.
     pub(super) fn other_acquisition(&self, one: Option<&Acquisition>) -> Option<&Acquisition> {
         let with = self.calls[one?.call?].with?;
         let others = self.locks[self.calls[with].lock].acquisitions.values();

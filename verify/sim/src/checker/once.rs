@@ -1,13 +1,16 @@
-//! Checks work that runs once, by comparing the results in the record with what users have done,
-//! and with what they are told.
+//! Checks run-once work by comparing the results in the record with what users did, and with what
+//! they were told.
 //!
-//! A recorded success belongs to work that ran to its end, for that key and period. Only the current
-//! holder may record it, and it must stay until its retention or period is over, or an operator
-//! forgets it. A result that is reported as recorded must have been in the record. One that is
-//! reported as refused must never get there, not even by a late write. Each run has a result of its
-//! own, by which we know it also when it is recorded under a later entry, with another token.
+//! - A recorded success must come from work that ran to completion, for that key and period.
+//! - Only the current holder may record a success.
+//! - A success must stay until its retention or period ends, or an operator forgets it.
+//! - A result reported as recorded must have been in the record.
+//! - A result reported as refused must never reach the record, even through a late write.
 //!
-//! This module also passes the events of a key on to `attempts`, `periods` and `plain_holds`.
+//! Every run returns a unique result. That lets us identify the run even if its result is recorded
+//! under a later entry, with a different token.
+//!
+//! This module also forwards a key's events to `attempts`, `periods` and `plain_holds`.
 
 use leaselock::ErrorKind;
 use proto::record::{EndReason, HolderEntry, OnceResult, Payload, Record};
@@ -19,23 +22,23 @@ use crate::clock::Time;
 use crate::host::Host;
 use crate::plan::AttemptLimits;
 
-/// One applied write of the record of a key.
+/// One applied write to a key's record.
 pub(super) struct KeyWrite<'a> {
     pub(super) lock: usize,
     pub(super) process: usize,
     pub(super) before: Option<&'a Record>,
     pub(super) after: &'a Record,
-    /// Whether it is an operator's `forget`.
+    /// Whether the write is an operator's `forget`.
     pub(super) forgets: bool,
 }
 
 impl KeyWrite<'_> {
-    /// The entry that it has removed.
+    /// Returns the entry that the write removed, if any.
     pub(super) fn left(&self) -> Option<&HolderEntry> {
         self.before?.holders.first().filter(|entry| self.after.entry(entry.id).is_none())
     }
 
-    /// The entry that it has added.
+    /// Returns the entry that the write added, if any.
     pub(super) fn entered(&self) -> Option<&HolderEntry> {
         let was_there = |id| self.before.is_some_and(|before| before.entry(id).is_some());
         self.after.holders.first().filter(|entry| !was_there(entry.id))
@@ -59,13 +62,13 @@ impl Checker {
         call.work = Some(WorkCall { limits, host_time: hosts[call.process].clock.wall(now) });
     }
 
-    /// Whether the entry was made for the work of its key. This goes by what its caller has asked
-    /// for, because the mark in the record is among the things to check.
+    /// Whether `entry` was written to run its key's work. We go by what the caller asked for,
+    /// because the flag in the record is itself under test.
     pub(super) fn is_run(&self, entry: &HolderEntry) -> bool {
         call_of(&entry.owner).is_some_and(|call| self.calls[call].work.is_some())
     }
 
-    /// Checks a write that replaces the record `before` of a key.
+    /// Checks a write that changes a key's record from `before` to `after`.
     pub(super) fn key_written(
         &mut self,
         now: Time,
@@ -103,8 +106,8 @@ impl Checker {
         }
     }
 
-    /// Notes the `wanted_since` of a call that waits for the work. It stands in for a ticket, which
-    /// such a call never takes.
+    /// Notes the `wanted_since` set by a call that is waiting to run the work. Such a call never
+    /// takes a ticket, so this value stands in for one.
     fn note_wanted_since(&mut self, write: &KeyWrite<'_>) {
         let (Some(before), Some(since)) = (write.before, write.after.wanted_since) else { return };
         let asks_for_work = |call: &TrackedCall| {
@@ -118,7 +121,7 @@ impl Checker {
         }
     }
 
-    /// A pruner is about to remove the record of `lock`, which need not be a key.
+    /// Called just before a pruner removes the record of `lock`, which need not be a key.
     pub(super) fn key_pruned(&mut self, now: Time, lock: usize, process: usize) {
         let Some(record) = &self.locks[lock].record else { return };
         let (has_result, has_period) = (record.done.is_some(), record.period.is_some());
@@ -179,7 +182,8 @@ impl Checker {
         }
     }
 
-    /// Checks that a result leaves the record only after its retention, by the store's clock.
+    /// Checks that a result is leaving the record only after its retention has ended, by the
+    /// store's clock.
     fn judge_expiry_of_result(&mut self, now: Time, lock: usize, process: usize) {
         let Some(result) = self.locks[lock].work.recorded.last() else { return };
         let age = self.store_clock.wall(now).since(self.store_clock.wall(result.from));
@@ -237,7 +241,7 @@ impl Checker {
         self.locks[write.lock].work.recorded.push(recorded);
     }
 
-    /// Whether another call has had an entry `since` then, under which no work ran.
+    /// Whether another call has had an entry after `since` without running any work under it.
     fn was_taken_without_work(&self, lock: usize, since: Time) -> bool {
         let tracked = &self.locks[lock];
         tracked.acquisitions.iter().any(|(id, acquisition)| {
@@ -246,7 +250,7 @@ impl Checker {
         })
     }
 
-    /// A call has got a run with this `guard`.
+    /// Called when `call` starts a run under `guard`.
     pub(crate) fn work_begins(
         &mut self,
         now: Time,
@@ -256,19 +260,19 @@ impl Checker {
         hosts: &[Host],
     ) {
         let (lock, id) = (self.guards[guard].lock, self.guards[guard].id);
-        // `guard_begins` has reported a guard that never had an entry.
+        // If the guard never had an entry, `guard_begins` has already reported that.
         let Some(run) = self.locks[lock].work.runs.get(&id).copied() else { return };
         self.judge_period_of_run(now, call, run.facts, told, hosts);
         self.judge_new_attempt(now, call, run, told, hosts);
     }
 
-    /// The work of a run has come to its end, and is about to be recorded.
+    /// Called when a run's work has completed and its result is about to be recorded.
     pub(crate) fn work_succeeded(&mut self, guard: usize, result: &str) {
         let guard = &self.guards[guard];
         self.locks[guard.lock].work.succeeded.insert(format!("{result:?}"), guard.id);
     }
 
-    /// Checks the error with which a call for work has ended, and returns the call's outcome.
+    /// Checks the error that ended a call for work, and returns the call's outcome.
     pub(crate) fn judge_failed_start(
         &mut self,
         now: Time,
@@ -278,7 +282,7 @@ impl Checker {
     ) -> Outcome {
         match error.kind() {
             ErrorKind::GaveUp => self.judge_giving_up(now, call),
-            // A store that fails its check has the same kind of error, and must not be excused.
+            // A failed store check has the same error kind, and must not be excused.
             ErrorKind::UnfitStore
                 if self.period.is_some() && error.message().contains("clocks") =>
             {
@@ -294,7 +298,7 @@ impl Checker {
         Outcome::Refused
     }
 
-    /// A call reported that the work is done.
+    /// Called when a call reports that the work is already done.
     pub(crate) fn reported_done(
         &mut self,
         now: Time,
@@ -326,7 +330,7 @@ impl Checker {
         self.judge_returned_result(now, call, from, retention, hosts);
     }
 
-    /// A run reported that its result is in the record.
+    /// Called when a run reports that its result was recorded.
     pub(crate) fn reported_recorded(&mut self, now: Time, guard: usize, result: &str) {
         let (lock, token) = (self.guards[guard].lock, self.token_of(guard));
         let mut recorded = self.locks[lock].work.recorded.iter();
@@ -337,7 +341,7 @@ impl Checker {
         }
     }
 
-    /// A run reported that its result is not in the record, and never will be.
+    /// Called when a run reports that its result wasn't recorded, and never will be.
     pub(crate) fn reported_refused(&mut self, now: Time, guard: usize, result: &str) {
         let (lock, id) = (self.guards[guard].lock, self.guards[guard].id);
         let token = self.token_of(guard);

@@ -1,9 +1,11 @@
-//! Checks that no period of a schedule is passed over without a report.
+//! Checks that no period of a schedule is skipped without being reported.
 //!
-//! A period could be lost in two ways. Its call could be answered with the success, or the run, of
-//! another period. So the period of each answer is compared with the clocks of the caller and of the
-//! store. Or it could end without a success, and nobody is told. So each run must know how many
-//! periods have had none, by the checker's own count.
+//! A period could be lost in two ways:
+//!
+//! - Its call could be given another period's success or run. To catch this, we compare the period
+//!   of each result with the caller's clock and the store's.
+//! - It could end without a success, and never be reported. To catch this, each run must be told
+//!   how many periods had no success, and we compare that with the checker's own count.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -20,22 +22,22 @@ use crate::host::Host;
 
 const NO_PERIOD_IS_LOST: &str = "no period is passed over without a report";
 
-/// How far the times that the store tells can be from its clock: they are rounded down, its hosts
-/// differ, and the dates of its answers lag.
+/// How far the store's reported times can be from its clock. They're rounded down, its servers'
+/// clocks differ, and the dates on its responses lag.
 const DATE_ERROR: Duration = Duration::from_secs(4);
 
-/// How far apart the clocks of a host and the store may be, even if they name different periods.
+/// How far apart a host's clock and the store's may be, even if they fall in different periods.
 fn tolerance(period: Duration) -> Duration {
     (period / 2).clamp(Duration::from_secs(5), Duration::from_secs(300))
 }
 
-/// A call that comes at most this long before a period is for that period.
+/// How long before a period starts a call may arrive and still count as being for that period.
 fn early_start(period: Duration) -> Duration {
     (period / 10).min(Duration::from_secs(30))
 }
 
 impl Checker {
-    /// Checks that the record's period only moves forward, and never under a run.
+    /// Checks that the record's period only moves forward, and never changes during a run.
     pub(super) fn judge_change_of_period(&mut self, now: Time, write: &KeyWrite<'_>) {
         if !write.changes_period() {
             return;
@@ -64,7 +66,8 @@ impl Checker {
         }
     }
 
-    /// A success has been recorded, for the period with this `start` if there is a schedule.
+    /// Called when a success is recorded. `start` is the start of its period, if there's a
+    /// schedule.
     pub(super) fn period_succeeded(&mut self, now: Time, lock: usize, start: Option<WallTime>) {
         let Some((start, period)) = start.zip(self.period) else { return };
         let before = self.locks[lock].work.unsuccessful_from.replace(start.plus(period));
@@ -74,7 +77,8 @@ impl Checker {
         }
     }
 
-    /// How many periods in a row have had no success just before the one with this `start`.
+    /// Returns how many consecutive periods had no success just before the one beginning at
+    /// `start`.
     pub(super) fn missed_before(&self, lock: usize, start: Option<WallTime>) -> u32 {
         match (start, self.locks[lock].work.unsuccessful_from, self.period) {
             (Some(start), Some(from), Some(period)) => {
@@ -84,7 +88,8 @@ impl Checker {
         }
     }
 
-    /// Compares what a run is `told` of its period with the `facts` when its entry was written.
+    /// Compares what a run was `told` about its period with the `facts` at the time that its entry
+    /// was written.
     pub(super) fn judge_period_of_run(
         &mut self,
         now: Time,
@@ -100,7 +105,7 @@ impl Checker {
         let Some(start) = facts.period else { return };
         self.judge_own_period(now, call, start, hosts);
 
-        // The library stops counting a long gap.
+        // The library caps the count after a long gap.
         let least = facts.missed_periods.min(Schedule::MAX_COUNT as u32);
         if !(least..=facts.missed_periods).contains(&told.missed_periods) {
             self.violate(now, NO_PERIOD_IS_LOST, what);
@@ -111,8 +116,8 @@ impl Checker {
         });
     }
 
-    /// Checks that a call which has got the run or the success of the period with this `start` was
-    /// meant for that period.
+    /// Checks that `call` was meant for the period beginning at `start`, whose run or success it
+    /// was given.
     pub(super) fn judge_own_period(
         &mut self,
         now: Time,
@@ -130,11 +135,12 @@ impl Checker {
         }
     }
 
-    /// The times for whose periods a call may be meant. `None` without a schedule.
+    /// Returns the range of times whose periods `call` may be meant for, or `None` if there's no
+    /// schedule.
     ///
-    /// Its scheduler may go by the clock of the host or of the store, so the later one is right as
-    /// long as they are near each other. If they are not, the call may only go on with a period that
-    /// is near both.
+    /// The caller's scheduler may follow either the host's clock or the store's, so the later of
+    /// the two is right as long as they're close. If they aren't, the call may proceed only with a
+    /// period that is close to both.
     pub(super) fn times_meant(
         &self,
         now: Time,
@@ -144,12 +150,12 @@ impl Checker {
         let TrackedCall { process, began, work, .. } = self.calls[call];
         let (period, by_host) = (self.period?, work?.host_time);
 
-        // The call has asked the store at some time since it began.
+        // The call read the store's time at some point since it began.
         let store_at_most = self.store_clock.wall(now).plus(DATE_ERROR);
         let near_both = by_host.min(store_at_most).plus(tolerance(period));
         let latest = by_host.max(store_at_most).min(near_both).plus(early_start(period));
 
-        // A slow answer proves little about the store's time.
+        // A slow response says little about the store's time.
         let mut earliest = by_host;
         if hosts[process].troubled_until() <= began {
             let error = DATE_ERROR + self.round_trip + tolerance(period);
@@ -158,7 +164,7 @@ impl Checker {
         Some(earliest..=latest)
     }
 
-    /// Checks that a call has refused to choose a period only if the clocks are far apart.
+    /// Called when a call refuses to choose a period. Checks that the clocks really were far apart.
     pub(super) fn judge_distrust_of_clocks(&mut self, now: Time, call: usize, hosts: &[Host]) {
         let TrackedCall { process, began, work: Some(work), .. } = self.calls[call] else { return };
         let Some(period) = self.period else { return };
@@ -179,7 +185,8 @@ impl Checker {
         }
     }
 
-    /// Checks a call that was told "busy". Without a limit, only the end of its period ends its wait.
+    /// Checks a call that returned "busy". If it had no timeout, it may stop waiting only when its
+    /// period ends.
     pub(super) fn judge_end_of_wait(&mut self, now: Time, call: usize, hosts: &[Host]) {
         let TrackedCall { lock, process, began, mode, .. } = self.calls[call];
         if !matches!(mode, Mode::Forever | Mode::Dropped) {

@@ -1,8 +1,9 @@
-//! Checks plain holds of keys, which exclude the work and have no other effect on it.
+//! Checks plain holds of keys. A plain hold excludes runs, but must have no other effect on the
+//! key's work.
 //!
-//! A key is one lock to the checker, so `guards` finds a plain hold that overlaps a run. `once` and
-//! `attempts` find one that changes a result or the count of attempts. This module checks the rest,
-//! and counts the cases in which those promises were put to the test.
+//! The checker treats a key as one lock, so `guards` catches a plain hold that overlaps a run.
+//! `once` and `attempts` catch one that changes a result or the attempt count. This module checks
+//! the rest, and counts how often those guarantees were exercised.
 
 use std::time::Duration;
 
@@ -14,10 +15,11 @@ use super::once::KeyWrite;
 use crate::clock::Time;
 use crate::host::Host;
 
-/// For how long a result may outlast its retention, because the store's times are coarse.
+/// How long a result may outlast its retention, because the store's timestamps are coarse.
 const RETENTION_MARGIN: Duration = Duration::from_secs(9);
 
-/// A caller's wall clock has to agree that a result has expired. Clocks this near each other do.
+/// A result expires only if the caller's wall clock agrees. It does agree if it's this close to the
+/// store's clock.
 const NEAR: Duration = Duration::from_secs(2);
 
 impl Checker {
@@ -89,7 +91,7 @@ impl Checker {
         }
     }
 
-    /// Checks that a call was not told "busy" while its result was in the record all the time.
+    /// Checks that a call didn't return "busy" if its result was in the record throughout the call.
     pub(super) fn judge_busy_beside_result(&mut self, now: Time, call: usize, hosts: &[Host]) {
         let TrackedCall { lock, began, .. } = self.calls[call];
         let Some(last) = self.locks[lock].work.recorded.last() else { return };
@@ -107,8 +109,9 @@ impl Checker {
         }
     }
 
-    /// Checks that a call has not got a result long after its `retention`, which began at
-    /// `recorded`. Each write of a plain holder makes the record look new.
+    /// Checks that a call wasn't given a result long after its `retention` ended. The retention
+    /// began at `recorded`. This could go wrong because every write by a plain holder makes the
+    /// record look new.
     pub(super) fn judge_returned_result(
         &mut self,
         now: Time,
@@ -131,8 +134,8 @@ impl Checker {
         let by_store = self.store_clock.wall(began);
         let age = by_store.since(self.store_clock.wall(recorded));
         let is_near = work.host_time.since(by_store).max(by_store.since(work.host_time)) < NEAR;
-        // "If the store's time is unknown, results stay forever." A process distrusts it for an hour
-        // once that has run differently from its own clock.
+        // Results stay forever if the store's time is unknown. A process also distrusts the store's
+        // time for an hour once it has diverged from the process's own clock.
         let host = &hosts[process];
         let knows_time = self.answers_have_dates
             && host.disturbed_at.is_none()

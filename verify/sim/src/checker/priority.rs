@@ -1,7 +1,8 @@
-//! Checks priority tickets, by which a process that keeps losing races asks all others to pause.
+//! Checks priority tickets, which a process that keeps losing write races uses to ask all other
+//! processes to pause.
 //!
-//! Everybody waits for such a ticket. So a process may take one only after conflicts, and has to
-//! delete it soon. It is never admitted.
+//! Because a priority ticket holds up every other process, it may be taken only after conflicts,
+//! and must be deleted soon. It's never admitted.
 
 use std::time::Duration;
 
@@ -10,11 +11,11 @@ use super::ledger::tickets::TrackedTicket;
 use crate::clock::Time;
 use crate::host::Host;
 
-/// The conflicts that each priority ticket has to be paid for with.
+/// How many conflicts a process must have had for each priority ticket that it takes.
 const CONFLICTS: u32 = 2;
 
 impl Checker {
-    /// `process` sends a write of the object at `key`.
+    /// Called when `process` sends a write to `key`.
     pub(crate) fn write_sent(&mut self, now: Time, process: usize, key: &str) {
         let Some(lock) = self.lock_of(key) else { return };
         let races = self.locks[lock].races.entry(process).or_default();
@@ -22,14 +23,14 @@ impl Checker {
         races.last_sent = now;
     }
 
-    /// The store has applied that write, and its answer has reached the sender in time.
+    /// Called when the store has applied a write, and the response has reached the sender in time.
     pub(crate) fn write_won(&mut self, process: usize, key: &str) {
         let Some(lock) = self.lock_of(key) else { return };
         let races = self.locks[lock].races.entry(process).or_default();
         races.not_won = races.not_won.saturating_sub(1);
     }
 
-    /// `process` has created a priority ticket for `lock`.
+    /// Called when `process` creates a priority ticket for `lock`.
     pub(super) fn judge_new_priority(&mut self, now: Time, lock: usize, process: usize) {
         self.counts.add("priority tickets");
         let races = self.locks[lock].races.entry(process).or_default();
@@ -46,8 +47,8 @@ impl Checker {
         races.is_some_and(|races| now < races.last_sent + self.grace())
     }
 
-    /// Checks a priority ticket that is still open. On a healthy store it has had its effect within
-    /// the time that a holder's TTL must allow for a renewal.
+    /// Checks the age of a priority ticket that is still open. On a healthy store, it must do its
+    /// job within the time that a holder's TTL has to allow for a renewal.
     pub(super) fn check_priority_age(
         &mut self,
         now: Time,
@@ -62,7 +63,7 @@ impl Checker {
         }
     }
 
-    /// Whether a priority ticket has been in the queue of `lock` at some time `since` then.
+    /// Whether `lock`'s queue has contained a priority ticket at any time since `since`.
     pub(super) fn was_paused(&self, lock: usize, since: Time) -> bool {
         self.tickets.all.values().any(|tracked| {
             let is_gone = self.tickets.deleted_at(tracked.ticket.id).is_some_and(|at| at < since);

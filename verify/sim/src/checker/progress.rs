@@ -1,8 +1,13 @@
-//! Checks that nothing depends on winning a race while the store is healthy.
+//! Checks that, while the store is healthy, progress never depends on winning a race.
 //!
-//! However busy others keep the record, a holder keeps its lease and its release is confirmed, an
-//! operator gets its write through, and a call that may not wait any longer returns. Distance from
-//! the store excuses none of this. Only a fault does, or a TTL that is too short for the distance.
+//! However busy other processes keep the record:
+//!
+//! - a holder keeps its lease, and its release is confirmed;
+//! - an operator's write gets through;
+//! - a call returns once it may not wait any longer.
+//!
+//! High latency to the store is no excuse. Only a fault is, or a TTL that is too short for that
+//! latency.
 
 use std::time::Duration;
 
@@ -16,19 +21,19 @@ use crate::clock::Time;
 use crate::events::{Check, Event, Events};
 use crate::host::{Host, State};
 
-/// After its listings have failed, a process does without the queue for a minute, and so overlooks
-/// the tickets of others.
+/// After its listings fail, a process works without the queue for a minute, and so misses other
+/// processes' tickets.
 const WITHOUT_QUEUE: Duration = Duration::from_secs(60);
 
-/// The longest pause of a process that waits for another's check of the store.
+/// The longest poll interval of a process that is waiting for another process's store check.
 const CHECK_POLL: Duration = Duration::from_secs(3);
 
-/// A hold during which others have acquired the lock this often was on a busy record.
+/// The record counts as busy if the lock was acquired this many more times during one hold.
 const BUSY: u64 = 20;
 
 impl Checker {
-    /// Whether `process` has run undisturbed `since` then, and no request of anybody had a fault.
-    /// A stall of another process is none.
+    /// Whether `process` has run undisturbed since `since`, and no request from any process has had
+    /// a fault. A stall in another process doesn't count as a fault.
     pub(super) fn is_healthy(&self, process: usize, since: Time, hosts: &[Host]) -> bool {
         let host = &hosts[process];
         // A faulty request can arrive three TTLs late.
@@ -40,19 +45,19 @@ impl Checker {
             && hosts.iter().all(is_recovered)
     }
 
-    /// Whether the holder of this guard is promised to keep its lease, and to get its release
-    /// through. That takes a TTL of 40 of its round trips, and 4 s more.
+    /// Whether this guard's holder is guaranteed to keep its lease and get its release through.
+    /// That requires a TTL of at least 40 of its round trips plus 4 s.
     fn must_keep_lease(&self, number: usize, hosts: &[Host]) -> bool {
         let guard = &self.guards[number];
         let tracked = &self.locks[guard.lock];
         let Some(acquisition) = tracked.acquisitions.get(&guard.id) else { return false };
         let Some(call) = acquisition.call.map(|call| &self.calls[call]) else { return false };
 
-        // The users of the other locks may renew by hand, or not at all.
+        // Users of the other locks may renew manually, or not at all.
         let is_renewed = tracked.is_polled && tracked.quorum_role == QuorumRole::None;
         let is_near_enough =
             guard.ttl >= hosts[guard.process].round_trip * 40 + Duration::from_secs(4);
-        // Its ticket may be older than the call.
+        // The call's ticket may be older than the call.
         let since = call.began.saturating_sub(guard.ttl);
         is_renewed
             && is_near_enough
@@ -60,7 +65,7 @@ impl Checker {
             && self.is_healthy(guard.process, since, hosts)
     }
 
-    /// The lease of a guard has run out, as `how` says.
+    /// Called when a guard's lease runs out. `how` describes this for the violation message.
     pub(super) fn judge_expiry(&mut self, now: Time, number: usize, how: &str, hosts: &[Host]) {
         if self.must_keep_lease(number, hosts) {
             let guard = &self.guards[number];
@@ -69,7 +74,7 @@ impl Checker {
         }
     }
 
-    /// A release has returned, and has not found the lease lost.
+    /// Called when a release returns without having found the lease lost.
     pub(super) fn judge_release(
         &mut self,
         now: Time,
@@ -97,7 +102,8 @@ impl Checker {
         }
     }
 
-    /// A break, a resize or a downgrade that `began` then has returned, perhaps with an `error`.
+    /// Called when a break, resize or downgrade that started at `began` returns, with its `error`
+    /// if it failed.
     pub(crate) fn judge_update(
         &mut self,
         now: Time,
@@ -118,7 +124,8 @@ impl Checker {
         }
     }
 
-    /// Schedules a check that a call returns which may wait for `limit`, and asks for this `mode`.
+    /// Schedules a check that `call` returns in time. The call asks for `mode`, and may wait for up
+    /// to `limit`.
     pub(crate) fn expect_return(
         &self,
         now: Time,
@@ -131,8 +138,8 @@ impl Checker {
         if self.locks[lock].quorum_role != QuorumRole::None {
             return;
         }
-        // A lost race tells an exclusive caller that the lock was busy. A shared one may still have
-        // room, so it tries a few more times, with pauses.
+        // Losing a race tells an exclusive caller that the lock was busy. There may still be
+        // capacity for a shared caller, so it retries a few times with backoff.
         let (round_trips, pauses) = match mode {
             Mode::Exclusive => (16, Duration::from_millis(250)),
             Mode::Shared => (32, Duration::from_secs(2)),
@@ -150,13 +157,13 @@ impl Checker {
         events: &mut Events,
     ) {
         let TrackedCall { lock, process, began, state, mode, .. } = self.calls[call];
-        // "The first use of a new store can take longer than the timeout."
+        // The first use of a new store can exceed the timeout, because of the store check.
         let host = &hosts[process];
         let is_checking = host.asked_for_check.is_some_and(|at| at + CHECK_POLL >= began);
         if is_checking || !self.is_healthy(process, began, hosts) {
             return;
         }
-        // It pauses for a priority ticket before it says "busy".
+        // A call pauses for a priority ticket before it returns "busy".
         if state == CallState::Pending && may_pause && self.was_paused(lock, began) {
             let pause = Duration::from_secs(2).max(host.round_trip * 10).mul_f64(self.slow_second);
             return events.add(now + pause, Event::Check(Check::Return { call, may_pause: false }));

@@ -1,7 +1,8 @@
-//! Checks the records that pruners delete, and the creations that arrive after that.
+//! Checks the records that pruners delete, and any creates that arrive afterwards.
 //!
-//! A deletion by hand excuses the holder that it hits, but pruning excuses nobody. No guard may be
-//! trusted when its record goes, a result must have had its retention, and tokens go on rising.
+//! Deleting a record by hand excuses its holder, but pruning excuses nothing. No guard may be
+//! trusted when its record is pruned, any result must have outlived its retention, and tokens must
+//! keep increasing.
 
 use leaselock::HolderId;
 use proto::record::{HolderEntry, Record};
@@ -13,12 +14,12 @@ use crate::host::Host;
 use crate::plan::items;
 
 impl Checker {
-    /// Whether `key` is that of a lock, of work that runs once, or of a record of the batch.
+    /// Whether `key` is the record of a lock, of a run-once key, or of part of the batch.
     pub(crate) fn is_lock(&self, key: &str) -> bool {
         self.lock_of(key).is_some() || items::record_at(key).is_some()
     }
 
-    /// A conditional delete of `process` has removed the object at `key`.
+    /// Called when a conditional delete from `process` removes the object at `key`.
     pub(crate) fn pruned(&mut self, now: Time, process: usize, key: &str, hosts: &[Host]) {
         if let Some(name) = items::record_at(key) {
             return self.batch_pruned(now, process, name);
@@ -43,7 +44,7 @@ impl Checker {
             false => "records of dead holders pruned",
         });
 
-        // A final entry ends by time, so it is checked against the deadline of its guard below.
+        // A final entry expires by time, so it's checked against its guard's deadline below.
         let under_tickets = record.holders.iter().filter(|entry| !entry.is_final);
         let mut tickets = under_tickets.filter_map(HolderEntry::ticket_id);
         if let Some(open) = tickets.find(|ticket| !self.tickets.is_over(*ticket)) {
@@ -54,13 +55,15 @@ impl Checker {
         self.check_trust(now, lock, hosts);
     }
 
-    /// Notes the entries of `record` if it is a creation that has brought an old counter back after
-    /// pruning, and returns whether it is. The library cannot prevent that. But no guard may get its
-    /// tokens, and the next write has to raise the counter again.
+    /// Returns whether `record` is a late create, which has brought back an old counter after
+    /// pruning. If so, notes its entries.
+    ///
+    /// The library can't prevent a late create. But no guard may be given its tokens, and the next
+    /// write must raise the counter again.
     pub(super) fn note_late_creation(&mut self, lock: usize, record: &Record) -> bool {
         let tracked = &mut self.locks[lock];
         let lowest = match record.holders.first() {
-            // An acquisition joins a member of its quorum with the token that it has.
+            // A quorum acquisition joins a member store with the token that it already has.
             Some(entry) if tracked.quorum_role != QuorumRole::Member => entry.token,
             _ => record.token,
         };
@@ -72,7 +75,7 @@ impl Checker {
         true
     }
 
-    /// Checks that a new guard does not have the entry of a late creation.
+    /// Checks that a new guard's entry didn't come from a late create.
     pub(super) fn judge_not_late(&mut self, now: Time, lock: usize, id: HolderId) {
         if self.locks[lock].late_entries.contains(&id) {
             self.violate(now, "tokens rise", || format!("{id} came with a late creation"));

@@ -1,9 +1,12 @@
-//! Checks the queues: the tickets in the folder of each lock, and the order of their turns.
+//! Checks each lock's queue: the tickets in its folder, and the order in which they get their
+//! turns.
 //!
-//! `tickets` checks who renews, ends and deletes a ticket. This module checks what becomes of it in
-//! the queue. A process must not keep one that it no longer needs, nor leave one behind when it
-//! shuts down. And in a calm run, a waiter with a ticket may be passed only a few times, and not at
-//! all once its ticket has been in the queue for some time.
+//! `tickets` checks who renews, ends and deletes a ticket. This module checks what happens to a
+//! ticket in the queue:
+//!
+//! - A process must not keep a ticket that it no longer needs, or leave one behind at shutdown.
+//! - In a calm run (no faults, and all clocks agree), a waiter with a ticket may be overtaken only
+//!   a few times, and not at all once the ticket has been queued for a while.
 
 use std::time::Duration;
 
@@ -19,21 +22,21 @@ use crate::clock::Time;
 use crate::events::{Check, Event, Events};
 use crate::host::Host;
 
-/// The longest pause between two polls of a waiter.
+/// A waiter's longest poll interval.
 pub(super) const POLL: Duration = Duration::from_secs(5);
 
-/// For how long waiters assume that one who could have the lock is about to take it.
+/// How long waiters assume that another waiter who could take the lock is about to do so.
 pub(super) const BENEFIT_OF_DOUBT: Duration = Duration::from_secs(1);
 
-/// How many writes may let later callers pass a ticket in a calm run. Others "see its ticket within
-/// eight turns".
+/// How many writes may let later callers overtake a ticket in a calm run. Other processes are
+/// guaranteed to see a ticket within eight turns.
 const MOST_PASSES: u32 = 8;
 
 const LONGEST_WAITING_TTL: Duration = Duration::from_secs(60);
 
-/// The key of the lock, and the ticket, if `key` is in the folder of a queue.
+/// If `key` is in a queue's folder, returns the lock's key and the ticket.
 pub(super) fn ticket_at(key: &str) -> Option<(String, Ticket)> {
-    // The stores of a quorum have prefixes.
+    // Each of a quorum's stores has its own prefix.
     let (prefix, rest) = key.split_once(".leaselock/queue/")?;
     let (lock, name) = rest.rsplit_once('/')?;
     Some((format!("{prefix}{lock}"), Ticket::from_name(name.strip_suffix(".ticket")?)?))
@@ -52,7 +55,7 @@ impl Checker {
         }
     }
 
-    /// Registers a ticket by its first write, which has made this `record`.
+    /// Registers a ticket on its first write, which created `record`.
     pub(super) fn ticket_created(
         &mut self,
         now: Time,
@@ -96,7 +99,7 @@ impl Checker {
         events.add(now + self.grace(), Event::Check(Check::Ticket(id)));
     }
 
-    /// `process` sends a deletion of the object at `key`, which may fail.
+    /// Called when `process` sends a delete for `key`. The request may still fail.
     pub(crate) fn deletion_sent(&mut self, process: usize, key: &str) {
         let Some((_, ticket)) = ticket_at(key) else { return };
         if let Some(tracked) = self.tickets.all.get_mut(&ticket.id) {
@@ -114,7 +117,8 @@ impl Checker {
         }
     }
 
-    /// Notes whose turns the `entered` holders are, and checks that they have passed nobody.
+    /// Marks the tickets of the `entered` holders as served, and checks that they haven't overtaken
+    /// another waiter.
     pub(super) fn judge_turns(&mut self, now: Time, lock: usize, entered: &[&HolderEntry]) {
         for lease in entered {
             if let Some(tracked) = self.tickets.all.get_mut(&lease.id.at_token(lease.token)) {
@@ -145,16 +149,17 @@ impl Checker {
         }
     }
 
-    /// Checks the waiters that one write has passed, by letting in callers that began after their
-    /// tickets were in the queue. That may happen only a few times, and only to a young ticket.
+    /// Checks the waiters that one write has overtaken, by letting in calls that began after those
+    /// waiters' tickets were queued. A ticket may be overtaken only a few times, and only while
+    /// it's new.
     fn judge_order(&mut self, now: Time, lock: usize, entered: &[&HolderEntry]) {
         let calls = entered.iter().filter_map(|lease| self.call_on(lock, &lease.owner));
         let Some(latest) = calls.max() else { return };
         let began = self.calls[latest].began;
         self.counts.add("turns whose order was checked");
 
-        // A newcomer learns of the queue from the record, so the first waiter needs time to say so.
-        // It may learn only from its next poll that it has become the first.
+        // A newcomer learns about the queue from the record, so the first waiter needs time to flag
+        // it there. That waiter may not know that it's first until its next poll.
         let notice = POLL + (BENEFIT_OF_DOUBT + self.round_trip * 8) * 2;
         let mut broken = None;
         for other in self.tickets.all.values_mut() {
@@ -181,14 +186,15 @@ impl Checker {
         }
     }
 
-    /// Whether a ticket for this lock that `call` has not taken is dated `since`.
+    /// Whether `lock` has a ticket dated `since` that `call` didn't take.
     pub(super) fn is_time_of_a_ticket(
         &self,
         lock: usize,
         since: WallTime,
         call: Option<usize>,
     ) -> bool {
-        // A call that has lost a ticket takes a new one. Others cannot tell that the old one was its own.
+        // A call that loses its ticket takes a new one. Other processes can't tell that the old
+        // ticket belonged to the same call.
         let has_old_ticket =
             self.tickets.all.values().filter(|ticket| ticket.call == call).count() > 1;
         self.tickets.all.values().any(|other| {
@@ -231,7 +237,7 @@ impl Checker {
         }
     }
 
-    /// Checks that a process which has shut down has left no ticket.
+    /// Checks that a process hasn't left a ticket behind after shutting down.
     pub(crate) fn process_shut_down(&mut self, now: Time, process: usize, hosts: &[Host]) {
         let host = &hosts[process];
         let is_its = |it: &&TrackedTicket| {
@@ -245,7 +251,7 @@ impl Checker {
         }
     }
 
-    /// Counts the death or the shutdown of a process that has a ticket which still waits.
+    /// Counts a process's death or shutdown if it has a ticket that is still waiting.
     pub(crate) fn count_waiting_process(&mut self, process: usize, event: &str) {
         let waits = |tracked: &TrackedTicket| {
             tracked.process == process
@@ -276,12 +282,12 @@ impl Checker {
         };
         match tracked.call {
             Some(call) if tracked.ticket.mode == Mode::Exclusive => is_pending(&self.calls[call]),
-            // Other calls of its process may share it.
+            // Other calls in the same process may share the ticket.
             _ => self.calls.iter().any(is_pending),
         }
     }
 
-    /// Whether a guard is under the ticket, and has yet to learn that a person has deleted its record.
+    /// Whether a guard under the ticket has yet to learn that its record was deleted by hand.
     fn has_guard_of_deleted_record(&self, tracked: &TrackedTicket) -> bool {
         let lock = &self.locks[tracked.lock];
         let live = self.guards.iter().filter(|guard| !guard.over && !has_ended(&guard.status));
@@ -291,8 +297,9 @@ impl Checker {
         })
     }
 
-    /// Whether its process has no excuse for letting the ticket expire. It has one if its requests
-    /// may have failed, or if a lease under the ticket was lost, whose work may still be running.
+    /// Whether the process must delete the ticket, rather than let it expire. It's excused if its
+    /// requests may have failed, or if a lease under the ticket was lost, because that lease's work
+    /// may still be running.
     fn must_be_deleted(&self, tracked: &TrackedTicket, host: &Host) -> bool {
         let id = tracked.ticket.id;
         let lock = &self.locks[tracked.lock];
@@ -300,7 +307,7 @@ impl Checker {
             let is_limited = acquisition
                 .call
                 .is_some_and(|call| self.calls[call].limited || self.calls[call].with.is_some());
-            // The holder of a record that a person has deleted works on until its next renewal.
+            // If the record is deleted by hand, its holder keeps working until its next renewal.
             let is_deleted = lock.was_deleted_with(acquisition);
             let may_be_lost = is_limited || is_deleted || self.tickets.is_marked(*entry);
             acquisition.ticket == Some(id) && may_be_lost

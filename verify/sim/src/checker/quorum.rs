@@ -1,5 +1,5 @@
-//! A lock over three stores: the entries on its records, and which guard may be trusted. A majority
-//! of two decides.
+//! Checks a quorum lock over three stores: the entries in its member records, and which guard may
+//! be trusted. Two stores make a majority.
 
 use leaselock::HolderId;
 use proto::record::{Kind, Record};
@@ -11,7 +11,7 @@ use crate::clock::Time;
 use crate::plan::Plan;
 
 impl TrackedLock {
-    /// The quorum lock, followed by its member records.
+    /// Returns the quorum lock, followed by its member records.
     pub(super) fn for_quorum() -> Vec<Self> {
         let quorum_lock = Self {
             quorum_role: QuorumRole::Lock,
@@ -26,7 +26,8 @@ impl TrackedLock {
 }
 
 impl Checker {
-    /// The records of a lock.
+    /// Returns the indices of a lock's records: the members for a quorum lock, otherwise `lock`
+    /// itself.
     pub(super) fn records_of(&self, lock: usize) -> Vec<usize> {
         match self.locks[lock].quorum_role {
             QuorumRole::Lock => (lock + 1..=lock + Plan::QUORUM_STORES.len()).collect(),
@@ -34,7 +35,7 @@ impl Checker {
         }
     }
 
-    /// Number of records that have an acquisition's entry with this token.
+    /// Returns how many member records have an entry for `call` with this `token`.
     pub(super) fn stores_with(&self, call: usize, token: u64) -> usize {
         let stores = self.locks.iter().filter(|tracked| tracked.quorum_role == QuorumRole::Member);
         let records = stores.filter_map(|tracked| tracked.record.as_ref());
@@ -47,20 +48,20 @@ impl Checker {
         records.filter(has_it).count()
     }
 
-    /// Counts an entry at a member store, by a vote or by a later join.
+    /// Counts a new entry in a member store, as either a vote or a later join.
     pub(super) fn count_entry(&mut self, call: Option<usize>) {
         let won = call.is_some_and(|call| matches!(self.calls[call].state, CallState::Acquired(_)));
         self.counts.add(if won { "stores entered after a majority" } else { "votes" });
     }
 
-    /// Whether an acquisition's entry was removed from a record.
+    /// Whether one of `call`'s entries has been removed from a member record.
     pub(super) fn has_lost_a_store(&self, call: Option<usize>) -> bool {
         let stores = self.locks.iter().filter(|tracked| tracked.quorum_role == QuorumRole::Member);
         let mut acquisitions = stores.flat_map(|tracked| tracked.acquisitions.values());
         acquisitions.any(|acquisition| acquisition.call == call && acquisition.left.is_some())
     }
 
-    /// Whether the record was deleted in a store in which this call had an entry.
+    /// Whether the record was deleted in a store where `call` had an entry.
     pub(super) fn has_lost_a_record(&self, call: Option<usize>) -> bool {
         self.locks.iter().any(|store| {
             let had_entry = store.acquisitions.values().any(|it| it.call == call);
@@ -68,7 +69,7 @@ impl Checker {
         })
     }
 
-    /// A call has won a majority.
+    /// Called when `call` wins a majority.
     pub(super) fn wins(&mut self, now: Time, call: usize, id: HolderId, token: u64) {
         let (lock, process) = (self.calls[call].lock, self.calls[call].process);
         let stores = self.stores_with(call, token);

@@ -1,8 +1,9 @@
-//! Checks that an undisturbed waiter gets a lock which nobody uses, in time.
+//! Checks that an undisturbed waiter acquires an unused lock in time.
 //!
-//! A lock is *vacant* while it is free, or all its holders are dead or have left. It stays vacant
-//! if a dead waiter is admitted, or an expired entry is removed. Dead holders and dead waiters
-//! expire side by side, so the deadline is that of the last to expire, however many they are.
+//! A lock is *vacant* while it's free, or while all of its holders are dead or have left. Admitting
+//! a dead waiter or removing an expired entry doesn't end the vacancy. Dead holders and dead
+//! waiters expire concurrently, so however many there are, the deadline depends on the last one to
+//! expire.
 
 use std::time::Duration;
 
@@ -19,23 +20,23 @@ use crate::clock::Time;
 use crate::events::{Check, Event, Events, Vacancy};
 use crate::host::{Host, State};
 
-/// By how much the store's times may understate the age of an object.
+/// How much the store's timestamps may understate an object's age.
 const MARGIN: Duration = Duration::from_secs(5);
 
-/// The timer that a waiter starts when it sees a renewal.
+/// The length of the timer that a waiter starts when it sees a renewal.
 fn takeover_delay(ttl: Duration) -> Duration {
     ttl.mul_f64(1.02) + Duration::from_millis(50)
 }
 
-/// How long after its last renewal a ticket has to be found expired. A waiter reads it only once
-/// in each interval between renewals, so its timer may start that much later.
+/// How soon after its last renewal a ticket must be found expired. A waiter reads the ticket only
+/// once per renewal interval, so its timer may start that much later.
 fn ticket_delay(ttl: Duration) -> Duration {
     ttl * 2 / 5 + takeover_delay(ttl)
 }
 
 impl Checker {
-    /// Schedules a check that a waiter replaces the holders in time, if all are dead now that
-    /// `process` dies.
+    /// Called when `process` dies. For each lock that is left with only dead holders, schedules a
+    /// check that a waiter takes over in time.
     pub(crate) fn expect_successors(
         &self,
         now: Time,
@@ -46,7 +47,7 @@ impl Checker {
         for (lock, tracked) in self.locks.iter().enumerate() {
             let Some(record) = &tracked.record else { continue };
             let is_its = |lease: &HolderEntry| self.process_of_entry(lease) == Some(process);
-            // With a live holder beside it, the dead one may be in nobody's way.
+            // If there's also a live holder, the dead one may not be blocking anyone.
             let is_vacant = record.holders.iter().any(is_its)
                 && record.holders.iter().all(|it| is_its(it) || self.is_of_the_dead(it, hosts));
             if tracked.quorum_role == QuorumRole::Member || !is_vacant {
@@ -61,14 +62,15 @@ impl Checker {
         }
     }
 
-    /// Schedules a check that a waiter takes the lock in time, if the last write has left it free,
-    /// or has given it only to waiters that are gone.
+    /// Schedules a check that a waiter takes the lock in time, if the last write left it free or
+    /// gave it only to waiters that are gone.
     pub(super) fn expect_taker(&self, now: Time, lock: usize, hosts: &[Host], events: &mut Events) {
         let tracked = &self.locks[lock];
         let Some(record) = &tracked.record else { return };
         let is_vacant = record.holders.iter().all(|lease| self.is_under_lost_ticket(lease, hosts));
         if is_vacant && tracked.quorum_role == QuorumRole::None {
-            // A process that has handed the lock on among its tasks leaves it to others for a poll.
+            // After a series of hand-offs, a process leaves the lock to other processes for one
+            // poll interval.
             self.expect_successor(now, lock, false, POLL + BENEFIT_OF_DOUBT, hosts, events);
         }
     }
@@ -91,7 +93,8 @@ impl Checker {
         events.add(due, Event::Check(Check::Successor(vacancy)));
     }
 
-    /// The lease on `lock` that a guard trusts although an operator has removed its entry.
+    /// Returns the lease on `lock`, if any, that a guard still trusts although an operator has
+    /// removed its entry.
     fn lease_unaware_of_break(&self, now: Time, lock: usize, hosts: &[Host]) -> Option<HolderId> {
         let is_removed = |id: &HolderId| {
             self.locks[lock].acquisitions.get(id).is_some_and(|it| it.excused.is_some())
@@ -100,7 +103,7 @@ impl Checker {
         in_use.filter(|guard| trusts(guard, now, hosts)).map(|guard| guard.id).find(is_removed)
     }
 
-    /// Whether the process for which the entry was made has died.
+    /// Whether the process that the entry was written for has died.
     fn is_of_the_dead(&self, lease: &HolderEntry, hosts: &[Host]) -> bool {
         let call = call_of(&lease.owner).map(|call| &self.calls[call]);
         let owner = match (call, HandoffGroup::of(&lease.owner)) {
@@ -140,11 +143,11 @@ impl Checker {
         let waiter = self.calls.iter().find(|call| {
             let host = &hosts[call.process];
             // "Waits for a free lock" in docs/reference/bounds.md allows the next two delays. But a
-            // waiter must not put the check of the store off until the lease has ended.
+            // waiter must not postpone the store check until the lease has ended.
             let is_checking = host.checks_until > since
                 && host.check_began.is_some_and(|began| began <= since + self.grace());
             let is_behind_guard = unaware.is_some_and(|handoff| call.group == Some(handoff.group));
-            // Such a call does not contend while its pause after a failed attempt lasts.
+            // A call with `retry_after` doesn't contend while it waits after a failed attempt.
             let is_too_early = call.work.is_some_and(|it| !it.limits.retry_after.is_zero());
             call.lock == lock
                 && call.mode == Mode::Forever
@@ -174,17 +177,17 @@ impl Checker {
         });
     }
 
-    /// The tickets that may have held up a waiter during the vacancy.
+    /// Returns the tickets that may have held up a waiter during the vacancy.
     fn tickets_during(&self, vacancy: Vacancy) -> impl Iterator<Item = &TrackedTicket> {
         self.tickets.all.values().filter(move |tracked| {
-            // A listing is used for 2 s, so a ticket that has gone may still get a turn.
+            // A listing is reused for 2 s, so a deleted ticket may still get a turn.
             let deleted = self.tickets.deleted_at(tracked.ticket.id);
             let is_long_gone = deleted.is_some_and(|at| at + self.grace() < vacancy.since);
             tracked.lock == vacancy.lock && !is_long_gone
         })
     }
 
-    /// Whether the ticket has gone ahead of one that was there before the vacancy.
+    /// Whether `newcomer` has overtaken a ticket that was queued before the vacancy began.
     fn has_overtaken(&self, newcomer: &TrackedTicket, vacancy: Vacancy) -> bool {
         newcomer.created > vacancy.since
             && self.tickets_during(vacancy).any(|earlier| {
@@ -192,11 +195,11 @@ impl Checker {
             })
     }
 
-    /// When the vacancy has to end, given the tickets in the queue. `None` if there is no bound,
-    /// because one belongs to a process that lives but was disturbed.
+    /// Returns the deadline for ending the vacancy, given the tickets in the queue. Returns `None`
+    /// if there's no bound, because a ticket belongs to a process that is alive but was disturbed.
     fn due_behind_tickets(&self, vacancy: Vacancy, hosts: &[Host]) -> Option<Time> {
         let slow = |time: Duration| time.mul_f64(self.slow_second);
-        // A waiter gives the one before it some time, and finds out at its next poll.
+        // A waiter gives the one ahead of it some time, and learns the outcome at its next poll.
         let step = slow(POLL + BENEFIT_OF_DOUBT) + self.round_trip * 4;
 
         let mut due = vacancy.due;
@@ -208,13 +211,15 @@ impl Checker {
                 return None;
             }
 
-            // The first waiter has only begun its timer, so another one removes the expired entry.
+            // The new first waiter has only just started its timer, so another waiter removes the
+            // expired entry.
             if self.has_overtaken(tracked, vacancy) {
                 due = due.max(vacancy.due + step * 2);
             }
 
-            // Its owner may have given it up, and have failed to delete or close it. It then delays the
-            // others until it expires: see "Order of arrival" in docs/reference/bounds.md.
+            // The owner may have given up the ticket but failed to delete or close it. The ticket
+            // then delays other waiters until it expires. See "Order of arrival" in
+            // docs/reference/bounds.md.
             let renewal = self.tickets.last_renewal(id);
             let ttl = self.tickets.ttl(id);
             let has_left = self.tickets.is_over(id);
@@ -227,7 +232,8 @@ impl Checker {
             }
 
             if is_dead || is_unused || self.tickets.has_expired(id) {
-                // While listings tell its age, nobody need watch it until it has been admitted.
+                // If listings show the ticket's age, no waiter needs to watch it until it's
+                // admitted.
                 let looks_alive_until = renewal.applied + slow(takeover_delay(ttl) + MARGIN) + step;
                 let admitted = tracked.served.filter(|at| *at <= looks_alive_until);
                 let mut watched_from = renewal.applied.max(vacancy.since);
@@ -243,7 +249,7 @@ impl Checker {
         Some(due + requests)
     }
 
-    /// Counts what stood in the way of a takeover that came in time.
+    /// Counts the obstacles that a timely takeover had to get past.
     fn count_takeover(&mut self, vacancy: Vacancy, hosts: &[Host]) {
         let is_dead = |it: &&TrackedTicket| it.has_lost_its_process(&hosts[it.process]);
         let dead = self.tickets_during(vacancy).filter(is_dead).count();

@@ -5,7 +5,7 @@ use proto::record::{Kind, Mode, Record};
 
 use crate::clock::EPOCH;
 
-/// Summary of a record.
+/// Summarises the record in `body`.
 pub(crate) fn summary(body: &Bytes) -> String {
     let kinds = [Kind::Lock, Kind::Ticket];
     let shows_queue = |record: &Record| {
@@ -37,7 +37,7 @@ pub(crate) fn summary(body: &Bytes) -> String {
     text
 }
 
-/// Summary of a record with several holders, or with `wanted_since`.
+/// Summarises a record that has several holders or a `wanted_since`.
 pub(super) fn summary_of_holders(record: &Record) -> String {
     let holders = record.holders.iter().map(|lease| {
         let alone = if lease.mode == Mode::Exclusive { "!" } else { "" };

@@ -1,5 +1,5 @@
-//! The fenced table. Every acknowledged row is in it exactly once, and no holder overwrites a later
-//! holder's claim.
+//! Checks the fenced table. Every acknowledged row must be in it exactly once, and no holder may
+//! overwrite a later holder's claim.
 
 use std::collections::BTreeSet;
 
@@ -12,13 +12,13 @@ use super::ledger::table::Row;
 use crate::clock::Time;
 
 impl Checker {
-    /// Returns the number of a new row.
+    /// Allocates a number for a new row.
     pub(crate) fn new_row(&mut self) -> Row {
         self.table.given += 1;
         self.table.given
     }
 
-    /// A write of the table has been applied.
+    /// Called when a write to the table is applied.
     pub(crate) fn table_written(
         &mut self,
         now: Time,
@@ -46,13 +46,13 @@ impl Checker {
         self.check_table(now);
     }
 
-    /// The store has acknowledged a claim of the table.
+    /// Called when the store acknowledges a claim on the table.
     pub(crate) fn table_claimed(&mut self, token: u64) {
         self.counts.add("claims");
         self.table.relied_on = self.table.relied_on.max(token);
     }
 
-    /// The store has acknowledged a row.
+    /// Called when the store acknowledges a row.
     pub(crate) fn row_acknowledged(&mut self, now: Time, token: u64, row: Row) {
         self.counts.add("rows acknowledged");
         if self.table.token > token {
@@ -82,7 +82,7 @@ impl Checker {
         }
     }
 
-    /// A row was refused, or its result is unknown.
+    /// Called when writing a row was refused, or its outcome is unknown.
     pub(crate) fn row_not_written(&mut self, now: Time, token: u64, row: Row, error: &Error) {
         match error.kind() {
             ErrorKind::Unconfirmed => return self.counts.add("rows unconfirmed"),
@@ -96,7 +96,7 @@ impl Checker {
         self.check_table(now);
     }
 
-    /// A claim of the table has failed.
+    /// Called when a claim on the table fails.
     pub(crate) fn table_not_claimed(&mut self, now: Time, token: u64, error: &Error) {
         if error.kind() == ErrorKind::Fenced {
             self.counts.add("claims fenced out");
@@ -115,7 +115,8 @@ impl Checker {
     }
 }
 
-/// The rows in the table, whose lines look like `[7]`. Returns `None` if the content is invalid.
+/// Parses the table's rows, which are lines such as `[7]`. Returns `None` if the content is
+/// invalid.
 fn rows(content: &Bytes) -> Option<Vec<Row>> {
     let text = std::str::from_utf8(content).ok()?;
     text.split_whitespace()

@@ -1,10 +1,12 @@
 //! Checks tickets, and the locks that are held under them.
 //!
-//! A ticket is a lease of its own, on which entries can depend. The checker follows the writes of
-//! its record: only its owner may renew it, or delete it while it is open, and once ended it must
-//! never open again. After each event that could affect them, the guards that may be under tickets
-//! are polled at the same instant. Those that are trusted must be in the record, have an open ticket
-//! if they have one, and be allowed to hold the lock together.
+//! A ticket is itself a lease, which entries can depend on. The checker follows every write to a
+//! ticket's record. Only the owner may renew a ticket, or delete it while it's open, and an ended
+//! ticket must never reopen.
+//!
+//! Guards that may be under tickets are all polled at the same instant, after each event that could
+//! affect them. The trusted ones must be in the record, and must be allowed to hold the lock
+//! together. If one is under a ticket, that ticket must be open.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +27,7 @@ use crate::host::{Host, State};
 use crate::plan::items;
 
 impl Checker {
-    /// A write of a ticket's record has been applied.
+    /// Called when a write to a ticket's record is applied.
     pub(super) fn ticket_applied(
         &mut self,
         now: Time,
@@ -38,7 +40,7 @@ impl Checker {
         let Some((lock, ticket)) = ticket_at(key) else {
             return self.violate(now, "a record is that of a lock or a ticket", || key.to_owned());
         };
-        // Of a batch, we follow only the items.
+        // In a batch we track only the items, not their tickets.
         if items::record_at(&lock).is_some() {
             return;
         }
@@ -68,7 +70,7 @@ impl Checker {
         self.check_trust(now, lock, hosts);
     }
 
-    /// Checks a write of a ticket that has been written before.
+    /// Checks any write to a ticket after its first.
     fn judge_later_write(&mut self, now: Time, writer: Writer, ticket: HolderId, record: &Record) {
         let Writer { process, operator, sent, .. } = writer;
         let Some(tracked) = self.tickets.all.get_mut(&ticket) else { return };
@@ -88,11 +90,11 @@ impl Checker {
             tracked.ended_at = None;
         }
         let lease = std::mem::replace(&mut tracked.lease, record.holders.first().cloned());
-        // Others may add the store's Last-Modified time to the lease, which moves no deadline to a
-        // later time.
+        // Other processes may add the store's Last-Modified time to the lease. That never extends a
+        // deadline.
         let is_same =
             lease.zip(record.holders.first()).is_some_and(|(old, new)| old.is_same_write(new));
-        // The mark of a break is no renewal, even if the operator works in the owner's process.
+        // Marking a break isn't a renewal, even if the operator runs in the owner's process.
         let is_mark = operator && !is_operators;
         if owner == process && !is_mark {
             tracked.renewed = now;
@@ -111,8 +113,8 @@ impl Checker {
                     format!("p{process} wrote {ticket} of p{owner}")
                 });
             }
-            // A write arrived late or twice: its creation, or an update on a store that takes that
-            // for a creation. No guard may depend on it, and it expires.
+            // A write arrived late or twice: either the ticket's create, or an update that this
+            // store treats as a create. No guard may depend on the copy, which will expire.
             (false, true) if is_copy => self.counts.add("tickets created again by a late write"),
             (false, true) if named => {
                 self.violate(now, "an ended ticket never opens again", || {
@@ -123,8 +125,8 @@ impl Checker {
         }
     }
 
-    /// Checks the deletion of a ticket's record. Returns whether `key` is one. Its owner may end a
-    /// ticket in this way, but others may only delete it after its end.
+    /// Checks the deletion of a ticket's record, and returns whether `key` is a ticket. The owner
+    /// may end a ticket by deleting it, but other processes may delete it only after it has ended.
     pub(crate) fn ticket_deleted(
         &mut self,
         now: Time,
@@ -169,12 +171,12 @@ impl Checker {
         self.tickets.request_poll();
     }
 
-    /// Notes whether the holder waits for a result that would also report a loss.
+    /// Notes whether the holder is waiting for a result that would also report a loss.
     pub(crate) fn guard_is_busy(&mut self, number: usize, busy: bool) {
         self.guards[number].busy = busy;
     }
 
-    /// A writer was downgraded to a reader.
+    /// Called when a writer has been downgraded to a reader.
     pub(crate) fn downgraded(&mut self, now: Time, number: usize) {
         self.counts.add("downgrades");
         let guard = &self.guards[number];
@@ -188,7 +190,7 @@ impl Checker {
         }
     }
 
-    /// The holder of a polled guard has lost its lock.
+    /// Called when the holder of a polled guard loses its lock.
     pub(crate) fn polled_guard_lost(
         &mut self,
         now: Time,
@@ -207,7 +209,8 @@ impl Checker {
         }
     }
 
-    /// The guards to poll, if an event may have affected one.
+    /// Returns the guards to poll, or none if no event since the last poll could have affected
+    /// them.
     pub(crate) fn guards_to_poll(&mut self, hosts: &[Host]) -> Vec<(usize, Arc<LeaseWatch>)> {
         if !std::mem::take(&mut self.tickets.poll_pending) {
             return Vec::new();
@@ -223,7 +226,7 @@ impl Checker {
             .collect()
     }
 
-    /// Checks the status of the polled guards, all at the same instant.
+    /// Checks the statuses of the polled guards, which were all read at the same instant.
     pub(crate) fn judge_answers(
         &mut self,
         now: Time,
@@ -232,7 +235,7 @@ impl Checker {
     ) {
         for (number, status) in answers {
             self.update_guard_status(now, number, status);
-            // With late renewals, "`lost()` then waits for the store's answer".
+            // With late renewals, `lost()` waits for the store's response.
             if is_overdue(&self.guards[number].status) {
                 self.judge_expiry(now, number, "it is overdue", hosts);
             } else {
@@ -246,8 +249,8 @@ impl Checker {
         }
     }
 
-    /// Checks that a guard without an entry or ticket on the store was reported lost, if its
-    /// process runs.
+    /// Checks that a guard in a running process has been reported lost if its entry or ticket is
+    /// gone from the store.
     fn check_ticket_loss_reported(&mut self, now: Time, number: usize, hosts: &[Host]) {
         let guard = &self.guards[number];
         let (id, process, host) = (guard.id, guard.process, &hosts[guard.process]);

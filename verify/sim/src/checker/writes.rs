@@ -1,8 +1,8 @@
 //! Checks each write that the store applies to a record.
 //!
-//! Writes of tickets are passed on to their module. For a lock, the checker notes which entries
-//! came and went. Tokens must rise, an entry that has left must never come back, and no other holder
-//! may acquire the lock while an earlier guard is still trusted.
+//! Ticket writes are forwarded to `tickets`. For a lock, the checker notes which entries were added
+//! and removed. Tokens must increase, a removed entry must never return, and no other holder may
+//! acquire the lock while an earlier guard is still trusted.
 
 use bytes::Bytes;
 use proto::record::{EndReason, HolderEntry, Kind, Record};
@@ -16,7 +16,7 @@ use crate::host::Host;
 use crate::plan::items;
 
 impl Checker {
-    /// A write of a record has been applied.
+    /// Called when a write to a record is applied.
     #[allow(clippy::too_many_arguments, reason = "what is known of a write")]
     pub(crate) fn applied(
         &mut self,
@@ -82,10 +82,11 @@ impl Checker {
         }
     }
 
-    /// The kind that `record` must have. A key is a plain lock until its first run or period.
+    /// Returns the kind that `record` must have. A key is a plain lock until its first run or
+    /// period.
     fn kind_after_write(&self, lock: usize, record: &Record) -> Kind {
         let tracked = &self.locks[lock];
-        // A call undoes a creation that may still arrive by creating a free record of its own kind.
+        // To cancel a create that may still arrive, a call creates a free record of its own kind.
         let is_created_free = tracked.record.is_none() && record.holders.is_empty();
         if is_created_free && self.calls.iter().any(|it| it.lock == lock && it.work.is_some()) {
             return record.kind;
@@ -113,7 +114,7 @@ impl Checker {
         after.holders.iter().any(is_new_or_renewed) || before.holders.iter().any(is_given_back)
     }
 
-    /// Registers the holders in the record. Returns whether one is new.
+    /// Registers the record's holders. Returns whether any of them is new.
     fn admit(
         &mut self,
         now: Time,
@@ -139,9 +140,9 @@ impl Checker {
         events: &mut Events,
     ) -> bool {
         let (id, token) = (lease.id, lease.token.get());
-        // A contender may find no record while its own create is still on its way. It cannot know
-        // that the create was applied, that its entry was removed, and that the record was deleted
-        // after that. So it enters again with a new token.
+        // A contender may find no record while its own create is still in flight. It can't know
+        // that the create was applied, its entry was removed, and the record was then deleted. So
+        // it enters again with a new token.
         let deleted = self.locks[lock].deleted;
         let is_new_since_deletion =
             |left: Option<Time>| left.is_some_and(|left| deleted.is_some_and(|at| at >= left));
@@ -166,8 +167,8 @@ impl Checker {
             .acquisitions
             .get(&id)
             .is_some_and(|acquisition| acquisition.token == token);
-        // An acquisition joins a member store with the token that it has. The store's counter may
-        // be larger.
+        // A quorum acquisition joins a member store with the token that it already has, although
+        // that store's counter may be larger.
         let is_member = self.locks[lock].quorum_role == QuorumRole::Member;
         let is_late = self.locks[lock].late_entries.contains(&id);
         let may_be_old = is_member || is_late || (again && token == highest);
@@ -177,9 +178,9 @@ impl Checker {
             });
         }
         let (call, ticket) = (self.call_on(lock, &lease.owner), lease.ticket_id());
-        // A break with `now` ends the ticket of a holder that may be alive. Others can still admit that
-        // ticket again, and its owner trusts it "until its next renewal" (protocol.md). So the new entry
-        // inherits the excuse of the old one.
+        // A break with `now` ends the ticket of a holder that may still be alive. Other processes
+        // can admit that ticket again, and its owner trusts it until its next renewal
+        // (protocol.md). So if the old entry was excused, the new one is too.
         let mut excused = None;
         if ticket.is_some_and(|ticket| self.tickets.is_over(ticket)) {
             let earlier = self.locks[lock].acquisitions.values().filter(|it| it.ticket == ticket);
@@ -207,8 +208,8 @@ impl Checker {
         if is_member {
             self.count_entry(call);
         }
-        // Its process may have finished its cleanup before the record was pruned. The entry then
-        // expires like that of a crash.
+        // The process may have finished its cleanup before the record was pruned. The entry is then
+        // left to expire, as it would after a crash.
         if !is_late && !was_sent_before_pruning {
             self.watch_orphan(now, lock, id, events);
         }
@@ -225,8 +226,8 @@ impl Checker {
         let marked: Vec<_> = marks.map(|mark| mark.id).collect();
         let left: Vec<_> = left
             .map(|lease| {
-                // "If the break was first and the work returns before the run has stopped, its result
-                // is still recorded."
+                // If the work returns after a break but before the run has stopped, its result is
+                // still recorded.
                 let end = if record.done.as_ref().is_some_and(|done| done.token == lease.token) {
                     Some(EndReason::Finished)
                 } else if marked.contains(&lease.id) {

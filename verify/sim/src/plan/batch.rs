@@ -1,4 +1,4 @@
-//! Turns a run into one in which all users work on one batch of `each`.
+//! Converts a plan into one in which all users work on a single `each` batch.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::{AttemptLimits, BatchPlan, LULL, Plan};
 use crate::options::Options;
 use crate::rng::{Draw, stream};
 
-/// The seeds below this one are left to the locks, because the mutants and the documents rely on them.
+/// Lower seeds are reserved for locks, because the mutants and the documentation rely on them.
 const FIRST_SEED: u64 = 1000;
 
 pub(super) fn has_batch(seed: u64, options: &Options) -> bool {
@@ -17,7 +17,7 @@ pub(super) fn has_batch(seed: u64, options: &Options) -> bool {
 }
 
 impl Plan {
-    /// Replaces all other work of a plan that has no faults yet.
+    /// Replaces all other work with a batch. The plan must not have any faults yet.
     pub(super) fn set_batch(&mut self, rng: &mut SmallRng) {
         self.locks = 1;
         self.once = None;
@@ -33,22 +33,23 @@ impl Plan {
 
         let items = rng.one_of(&[2, 4, 4, 7, 7, 12, LONG_LIST, LONG_LIST, MOST_ITEMS]);
         if items >= LONG_LIST {
-            // The checker has to know which call a stale listing was served to, and a request only names its process.
+            // The checker needs to know which call received a stale listing, but a request
+            // identifies only its process.
             for process in &mut self.processes {
                 process.handles = 1;
             }
         }
 
-        // The work lasts for a good part of the run, or most faults would find it done.
+        // Spread the work over much of the run, or it would be done before most faults occur.
         self.habits.hold = self.length * rng.one_of(&[1, 2, 4]) / (2 * items as u32);
-        // But only the reruns of a list that is done use what a survey has found.
+        // But often finish early: a survey's findings are used only by reruns of a finished list.
         if items >= LONG_LIST && rng.chance(60) {
             self.habits.hold /= 10;
         }
         self.habits.idle = self.ttl * rng.one_of(&[1, 2, 3]);
 
         let within_run = Duration::from_secs(rng.between(self.ttl, self.length).as_secs());
-        // In a run with pruners, the long ones end in the first lull and in the second.
+        // In a run with pruners, the two long retentions end during the first and second lull.
         let retention = rng.one_of(&[within_run, within_run, LULL / 2, LULL * 3 / 2]);
         self.batch = Some(BatchPlan {
             items,
@@ -63,20 +64,22 @@ impl Plan {
             broken_process: rng.chance(25).then_some(rng.below(self.processes.len())),
         });
 
-        // With the usual rates, most processes would soon distrust the store's clock.
+        // With the usual clock rates, most processes would soon distrust the store's clock.
         if !self.is_calm && rng.chance(60) {
             self.set_clocks(self.ttl, rng);
         }
     }
 }
 
-/// A worker abandons a listing after 64 names for each item of its list.
+/// Draws the number of old records in the batch's listings. A worker abandons a listing after 64
+/// names per item in its list, so we pick values near that limit.
 fn draw_history(items: usize, rng: &mut SmallRng) -> usize {
     if items < LONG_LIST || rng.chance(65) {
         return 0;
     }
     let limit = 64 * items;
-    // With the first, only the calls with a part of the list abandon theirs, so they meet the summaries of the
-    // others. With the second, a call with the whole list begins to do so when half of the items have a record.
+    // With the first value, only calls with a partial list abandon their listings, so they
+    // encounter the other calls' summaries. With the second, a call with the full list starts
+    // abandoning its listings once half of the items have a record.
     rng.one_of(&[limit * 9 / 10, limit - items / 2, limit * 11 / 10])
 }

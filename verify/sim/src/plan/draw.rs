@@ -1,7 +1,7 @@
-//! Draws the plan of a run from its seed.
+//! Draws a run's plan from its seed.
 //!
-//! A change to the order of the draws gives every seed another run. A new feature therefore draws
-//! from a stream of its own, so that the seeds without it keep their runs.
+//! Changing the order of the draws changes the run for every seed. A new feature should therefore
+//! draw from its own random stream, so that seeds without the feature keep their runs.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use crate::cloud::Cloud;
 use crate::options::Options;
 use crate::rng::{Draw, stream};
 
-/// Ratio of the fastest to the slowest clock rate. `docs/internals/protocol.md` promises safety
-/// below 1.02 / 0.9 = 1.133.
+/// The ratio of the fastest clock rate to the slowest. `docs/internals/protocol.md` guarantees
+/// safety below 1.02 / 0.9 = 1.133.
 const WITHIN: (Rate, Rate) = (113, 100);
 const SLOWEST: Rate = 920_000;
 const FASTEST: Rate = 1_080_000;
@@ -120,8 +120,9 @@ impl Plan {
         }
     }
 
-    /// Adds a crowd whose holds last for several TTLs to some runs that have only plain locks. Only
-    /// such holders renew their tickets, and so can learn of a break from them, or renew them late.
+    /// In some runs that have only plain locks, adds a crowd whose holds last for several TTLs.
+    /// Only such long holders renew their tickets, so only they can learn of a break from a ticket,
+    /// or renew one late.
     fn add_lasting_crowd(&mut self, rng: &mut SmallRng) {
         let plain = self.once.is_none() && self.queue_locks.is_none() && !self.quorum;
         rng.skip_draw();
@@ -135,7 +136,8 @@ impl Plan {
         }
     }
 
-    /// Gives a crowd its users. They make many requests, so the run is shorter and has no quorum.
+    /// Adds the users that a crowd needs. They make many requests, so we shorten the run and remove
+    /// the quorum.
     fn add_crowd(&mut self, rng: &mut SmallRng) {
         if !self.has_crowd() {
             return;
@@ -150,7 +152,7 @@ impl Plan {
         self.habits.idle = self.habits.idle.min(self.habits.hold / 4);
     }
 
-    /// In some runs, most processes renew late.
+    /// Enables late renewals for most processes, in some runs.
     fn add_late_renewals(&mut self, rng: &mut SmallRng) {
         if rng.chance(30) {
             for process in &mut self.processes {
@@ -159,8 +161,8 @@ impl Plan {
         }
     }
 
-    /// Adds hand-offs only to runs with plain locks, because they need many users. Other runs turn
-    /// hand-offs off for some processes.
+    /// Adds the hand-off workload. It needs many users, so only runs with plain locks get it. Other
+    /// runs disable hand-offs for some processes.
     fn add_local_handoff(&mut self, rng: &mut SmallRng) {
         let plain = self.once.is_none() && self.queue_locks.is_none() && !self.quorum;
         let plan = HandoffPlan {
@@ -178,7 +180,8 @@ impl Plan {
     }
 }
 
-/// Draws from a stream of its own, so the rest of the run does not depend on it.
+/// Draws the plan for run-once work. `rng` is a separate stream, so the rest of the run doesn't
+/// depend on these draws.
 fn once(rng: &mut SmallRng, ttl: Duration) -> Option<OncePlan> {
     let second = Duration::from_secs(1);
     let retention = match rng.below(4) {
@@ -200,7 +203,7 @@ fn once(rng: &mut SmallRng, ttl: Duration) -> Option<OncePlan> {
     })
 }
 
-/// Draws from a stream of its own, too.
+/// Draws the plan for queue locks, also from a separate stream.
 fn queue_locks(rng: &mut SmallRng) -> Option<QueueLocksPlan> {
     let permits = rng.one_of(&[2, 3]);
     rng.skip_draw();
@@ -296,7 +299,7 @@ fn latency(rng: &mut SmallRng, ttl: Duration) -> Latency {
     let millis = rng.one_of(&[1, 5, 20, 50]);
     let usual = Duration::from_millis(millis).min(ttl / 60);
     let spread = match rng.below(4) {
-        // Reads and writes overtake each other, and time out.
+        // Slow enough for reads and writes to overtake each other and time out.
         0 => ttl.min(Duration::from_secs(30)) / 8,
         1 => ttl.min(Duration::from_secs(30)) / 16,
         _ => usual,

@@ -1,60 +1,60 @@
-//! The faults of a run: what goes wrong, and when.
+//! A run's faults: what goes wrong, and when.
 //!
-//! A fault occurs at a fixed time, or is tied to a certain request of a process, so that it can hit
-//! a moment as short as a write in flight. All faults are drawn before the run begins. They form an
-//! explicit list, so that shrinking can remove them one by one.
+//! A fault either occurs at a fixed time or is tied to one of a process's requests, which lets it
+//! hit a window as short as a write in flight. All faults are drawn before the run begins. They
+//! form an explicit list, so that shrinking can remove them one by one.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::clock::Time;
 
-/// One fault.
+/// A scheduled fault.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fault {
     pub(crate) time: FaultTime,
     pub(crate) kind: FaultKind,
 }
 
-/// Time of a fault.
+/// When a fault occurs. Each `nth` counts from zero.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum FaultTime {
-    /// At this time.
+    /// At a fixed time.
     At(Time),
-    /// This long after a process's write number `nth`, counted from zero, has been applied.
+    /// A delay of `after` from when the process's `nth` write is applied.
     Applied { process: usize, nth: u64, after: Duration },
-    /// Together with a process's write number `nth`, counted from zero.
+    /// On the process's `nth` write.
     Write { process: usize, nth: u64 },
-    /// Together with a process's read number `nth`, counted from zero.
+    /// On the process's `nth` read.
     Read { process: usize, nth: u64 },
-    /// When a process begins its attempt number `nth` at the items of a batch, counted from zero.
+    /// When the process starts its `nth` attempt at a batch item.
     Attempt { process: usize, nth: u64 },
 }
 
-/// Kind of a fault.
+/// What goes wrong.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum FaultKind {
-    /// The process dies. With `restart`, it starts again after that time.
+    /// The process dies. If `restart` is set, it starts again after that delay.
     Crash { process: usize, restart: Option<Duration> },
-    /// The process is paused. Its clocks continue.
+    /// The process is paused. Its clocks keep running.
     Pause { process: usize, length: Duration },
     /// The host is frozen. Its monotonic clock stops, and its wall clock catches up.
     Freeze { process: usize, length: Duration },
-    /// The process's wall clock jumps, by this many microseconds.
+    /// The process's wall clock jumps by `micros`.
     Jump { process: usize, micros: i64 },
-    /// The process shuts its stores down and ends. It starts again after `restart`.
+    /// The process shuts down its stores and exits. It starts again after `restart`.
     ShutDown { process: usize, restart: Duration },
-    /// A person deletes a record.
+    /// A record is deleted by hand.
     Delete { lock: usize },
     /// This process prunes the store.
     Prune { process: usize },
-    /// An operator breaks a lease, from this process.
+    /// An operator in this process breaks a lease.
     Break { process: usize, lock: usize, force: bool },
-    /// An operator forgets the key with this number, from this process.
+    /// An operator in this process forgets the key at index `lock`.
     Forget { process: usize, lock: usize },
-    /// The network is faulty for one process, or for all.
+    /// The network is faulty for one process, or for all if `process` is `None`.
     Network { process: Option<usize>, length: Duration, network_faults: NetworkFaults },
-    /// As `Network`, but only for some requests.
+    /// Like `Network`, but only for the requests in `target`.
     Targeted {
         process: Option<usize>,
         target: Target,
@@ -69,74 +69,76 @@ pub(crate) enum FaultKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
     Everything,
-    /// Those for this member store of the quorum.
+    /// Requests to this member store of the quorum.
     QuorumStore(usize),
-    /// The writes of the record of the lock with this name.
+    /// Writes to the record of the lock with this name.
     WritesOf(&'static str),
-    /// The writes of the fenced table.
+    /// Writes to the fenced table.
     TableWrites,
-    /// All requests in the folders of the queues.
+    /// All requests in queue folders.
     Queues,
-    /// The listings of those folders, and of a batch.
+    /// Listings of queue folders and of a batch.
     Listings,
-    /// The deletions in those folders.
+    /// Deletes in queue folders.
     Deletions,
 }
 
-/// Network faults, as they affect every request in a window of time. Numbers are percentages.
+/// A network fault that applies to all requests in a time window. Integers are percentages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NetworkFaults {
-    /// All requests and answers are lost.
+    /// All requests and responses are lost.
     Cut,
-    /// Requests arrive, but all answers are lost.
+    /// Requests arrive, but all responses are lost.
     Mute,
-    /// The store refuses requests with 429 or 503.
+    /// The store rejects requests with 429 or 503.
     Storm(u32),
     /// The store denies access.
     Denied,
-    /// The store applies requests, but some answers turn into 5xx.
+    /// The store applies requests, but some responses turn into 5xx errors.
     Flaky(u32),
-    /// Requests arrive later, by up to this time.
+    /// Requests are delayed by up to this long.
     Slow(Duration),
-    /// Answers arrive later, by up to this time.
+    /// Responses are delayed by up to this long.
     SlowAnswers(Duration),
-    /// Some requests are sent twice on the way.
+    /// Some requests are duplicated in transit.
     Twice(u32),
     /// Listings are wrong.
     Listings(ListingFault),
 }
 
-/// Fault of one request.
+/// A fault that affects a single request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestFault {
     /// The request is lost.
     Lost,
-    /// The request arrives, and its answer is lost.
+    /// The request arrives, but its response is lost.
     Unanswered,
-    /// The request arrives later by this time.
+    /// The request is delayed by this long.
     Late(Duration),
-    /// The answer arrives later by this time.
+    /// The response is delayed by this long.
     SlowAnswer(Duration),
     /// The request fails, and the store does not apply it.
     Before(Failure),
     /// The store applies the request, but the process receives this failure.
     After(Failure),
-    /// The process receives a failure at once. The request still arrives, later by this time.
+    /// The process receives a failure straight away, but the request still arrives after this
+    /// delay.
     Ghost(Failure, Duration),
-    /// The request arrives twice. The answer is about the second copy, or about the first.
+    /// The request arrives twice. The response is for the second copy if `second` is set, and
+    /// otherwise for the first.
     Twice { apart: Duration, second: bool },
 }
 
-/// Failure that a process receives.
+/// An error that a process receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// 429, 5xx or a reset connection.
+    /// 429, 5xx or a connection reset.
     Generic,
-    /// 409, as `object_store` reports it.
+    /// 409 (already exists), as `object_store` reports it.
     Exists,
-    /// 412.
+    /// 412 (precondition failed).
     Precondition,
-    /// 403.
+    /// 403 (permission denied).
     Denied,
 }
 
@@ -162,16 +164,16 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Whether the operator at this process frees locks at once, without a wait for their holders.
+/// Whether this process's operator frees locks immediately, without waiting for their holders.
 pub(crate) fn breaks_now(process: usize) -> bool {
     process % 2 == 1
 }
 
-/// The way in which a listing of a queue or a batch is wrong.
+/// How a listing of a queue or a batch is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ListingFault {
-    /// It shows the folder as it was this long ago.
+    /// The listing shows the folder as it was this long ago.
     Stale(Duration),
-    /// It leaves out this percentage of the objects.
+    /// The listing omits this percentage of the objects.
     Incomplete(u32),
 }

@@ -1,4 +1,4 @@
-//! Varies the runs that have work that runs once: schedules, limits on attempts, plain holds of the
+//! Adds variety to runs that have run-once work: schedules, attempt limits, plain holds of the
 //! keys, and operators.
 
 use std::time::Duration;
@@ -41,15 +41,15 @@ impl Plan {
             }
         }
 
-        // With the usual clocks, few calls would agree with the store on their period.
+        // With the usual clocks, few calls would agree with the store about the current period.
         if !self.is_calm && rng.chance(if once.period.is_some() { 80 } else { 40 }) {
             self.set_clocks(once.period.unwrap_or(self.ttl), rng);
         }
         self.once = Some(once);
     }
 
-    /// Lets all clocks agree within a second. Then it may set one of them wrong, by about a
-    /// `period` or by far more.
+    /// Makes all clocks agree to within a second, and then sometimes sets one of them wrong, by
+    /// about a `period` or by far more.
     pub(super) fn set_clocks(&mut self, period: Duration, rng: &mut SmallRng) {
         for process in &mut self.processes {
             process.rate = self.store.rate;
@@ -69,7 +69,7 @@ impl Plan {
     }
 }
 
-/// From `least` to `most` in either direction, in microseconds.
+/// Draws an offset of `least` to `most` in either direction, in microseconds.
 fn offset(least: Duration, most: Duration, rng: &mut SmallRng) -> i64 {
     let micros = rng.between(least, most).as_micros() as i64;
     if rng.chance(50) { micros } else { -micros }

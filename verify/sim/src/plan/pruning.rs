@@ -1,8 +1,9 @@
-//! Runs in which the real `Store::prune` deletes records beside their users.
+//! Plans runs in which the real `Store::prune` deletes records while users are active.
 //!
-//! A record must be an hour old to be pruned. So such a run has three busy periods, with a *lull* of
-//! an hour and a half after the first two, in which users begin nothing new. That costs nothing,
-//! because time is virtual. Pruners start when a lull ends, and race with the users that wake up.
+//! A record must be an hour old before it can be pruned. Such a run therefore has three busy
+//! periods, separated by two *lulls* of an hour and a half in which users start nothing new. Lulls
+//! cost nothing, because time is virtual. Pruners start when a lull ends, and race with the users
+//! that are waking up.
 
 use rand::rngs::SmallRng;
 
@@ -11,8 +12,8 @@ use super::{LULL, LULLS, Plan, PruningPlan};
 use crate::rng::Draw;
 
 impl Plan {
-    /// Adds lulls and pruners to some runs. All faults must have been drawn, because they move to
-    /// the busy periods.
+    /// Adds lulls and pruners to some runs. Must be called after all faults have been drawn,
+    /// because it moves them into the busy periods.
     pub(crate) fn add_pruning(&mut self, rng: &mut SmallRng) {
         if !rng.chance(20) {
             return;

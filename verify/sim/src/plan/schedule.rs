@@ -1,4 +1,4 @@
-//! Draws the faults of a run, and aims them at the moments that matter to a lease.
+//! Draws a run's faults, and aims them at the critical moments of a lease.
 
 use std::time::Duration;
 
@@ -10,18 +10,18 @@ use super::faults::{
 use super::{LULL, Plan, items};
 use crate::rng::Draw;
 
-/// Draws the faults of a run.
+/// Draws the general faults, which aren't specific to one feature.
 pub(crate) fn schedule(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     let most = rng.one_of(&[2, 6, 10, 16]);
     let mut faults: Vec<_> = (0..=rng.below(most)).map(|_| draw(plan, rng)).collect();
-    // Otherwise a slow holder and a fast contender would rarely race at the end of a lease.
+    // Without these, a slow holder and a fast contender would rarely race at the end of a lease.
     for _ in 0..rng.one_of(&[0, 1, 1, 2]) {
         faults.push(isolation(plan, rng));
     }
     faults
 }
 
-/// Operators that break locks with busy queues.
+/// Draws operator breaks of the locks with busy queues.
 pub(crate) fn queue_lock_breaks(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     let most = if plan.queue_locks.is_some() { rng.one_of(&[0, 0, 1, 3]) } else { 0 };
     let break_one = |rng: &mut SmallRng| {
@@ -33,7 +33,7 @@ pub(crate) fn queue_lock_breaks(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     (0..most).map(|_| break_one(rng)).collect()
 }
 
-/// Outages of the quorum's member stores, mostly one after the other.
+/// Draws outages of the quorum's member stores. In most runs they don't overlap.
 pub(crate) fn quorum_outages(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     let most = if plan.quorum { rng.one_of(&[0, 2, 4, 8]) } else { 0 };
     let overlapping = rng.chance(20);
@@ -61,8 +61,8 @@ pub(crate) fn quorum_outages(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     faults
 }
 
-/// Faults that aim at the queues: a record whose writes are throttled, wrong listings, missing
-/// rights, and trouble with tickets alone.
+/// Draws faults aimed at the queues: throttled writes to a record, wrong listings, missing
+/// permissions, and network faults that affect only tickets.
 pub(crate) fn queue_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     let draw_one = |rng: &mut SmallRng| {
         let locks = plan.locks + plan.all_queue_locks().len();
@@ -87,7 +87,7 @@ pub(crate) fn queue_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
             _ => (Target::Queues, rng.one_of(&[NetworkFaults::Mute, NetworkFaults::Flaky(60)])),
         };
 
-        // Wrong rights and wrong listings are often there from the start, and stay.
+        // Missing permissions and wrong listings often last for the whole run.
         let is_lasting = matches!(target, Target::Listings | Target::Deletions) && rng.chance(50);
         let at = if is_lasting { Duration::ZERO } else { rng.up_to(plan.length) };
         let length = if is_lasting { plan.length } else { length(plan, rng) * 2 };
@@ -98,8 +98,8 @@ pub(crate) fn queue_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     (0..rng.one_of(&[0, 0, 1, 1, 2])).map(|_| draw_one(rng)).collect()
 }
 
-/// Operators that forget keys or break their holders, and keys whose writes are throttled for so long
-/// that a run loses its lease.
+/// Draws faults for run-once keys. Operators forget keys or break their holders, and a key's writes
+/// are throttled for so long that a run loses its lease.
 pub(crate) fn key_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     let Some(once) = plan.once.filter(|once| once.has_operators) else { return Vec::new() };
     let draw_one = |rng: &mut SmallRng| {
@@ -120,7 +120,8 @@ pub(crate) fn key_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     (0..rng.one_of(&[3, 6, 12])).map(|_| draw_one(rng)).collect()
 }
 
-/// Operators and throttling for the records of a batch, and more crashes and pauses of its workers.
+/// Draws faults for a batch: operator actions and throttling on its records, and extra crashes and
+/// pauses for its workers.
 pub(crate) fn batch_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     let Some(batch) = plan.batch else { return Vec::new() };
     let draw_one = |rng: &mut SmallRng| {
@@ -150,8 +151,9 @@ pub(crate) fn batch_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     (0..rng.one_of(&[0, 2, 4, 8])).map(|_| draw_one(rng)).collect()
 }
 
-/// Forgets items of a long list, and often lets listings lag behind that. Both come late in the run, because they
-/// can only mislead a worker after a survey has found those items done.
+/// Draws `forget`s for items in a long list, often with stale listings that hide them. Both come
+/// late in the run, because they can mislead a worker only after a survey has found those items
+/// done.
 pub(crate) fn survey_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     let Some(batch) = plan.batch.filter(|batch| batch.items >= items::LONG_LIST) else {
         return Vec::new();
@@ -178,8 +180,9 @@ pub(crate) fn survey_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     faults
 }
 
-/// Pauses a worker in the middle of an item, for so long that the others may finish the batch. In a run
-/// with pruners, the batch may also have ended and been pruned when it wakes up.
+/// Pauses a worker in the middle of an item, for long enough that the other workers may finish the
+/// batch. In a run with pruners, the batch may even have ended and been pruned by the time the
+/// worker resumes.
 pub(crate) fn absent_worker(plan: &Plan, rng: &mut SmallRng) -> Option<Fault> {
     if plan.batch.is_none() || !rng.chance(50) {
         return None;
@@ -190,7 +193,7 @@ pub(crate) fn absent_worker(plan: &Plan, rng: &mut SmallRng) -> Option<Fault> {
     Some(Fault { time, kind: FaultKind::Pause { process, length } })
 }
 
-/// Pauses and breaks for a crowd. The other faults would rarely meet one.
+/// Draws pauses and breaks for a crowd, which the general faults would rarely hit.
 pub(crate) fn crowd_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     let most = if plan.has_crowd() { rng.one_of(&[0, 1, 2, 4]) } else { 0 };
     let draw_one = |rng: &mut SmallRng| {
@@ -206,7 +209,7 @@ pub(crate) fn crowd_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     (0..most).map(|_| draw_one(rng)).collect()
 }
 
-/// Delays the answers to one process's writes of the table, so that the next holder can claim it
+/// Delays the responses to one process's table writes, so that the next holder can claim the table
 /// before a row is acknowledged.
 pub(crate) fn slow_table(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     if !plan.table || !rng.chance(40) {
@@ -251,19 +254,20 @@ fn draw(plan: &Plan, rng: &mut SmallRng) -> Fault {
     }
 }
 
-/// Prefers the first writes. Later ones are much alike.
+/// Draws a request number, favouring early ones. Later writes are all much alike.
 fn early(rng: &mut SmallRng) -> u64 {
     let limit = rng.one_of(&[2, 6, 20]);
     rng.below(limit) as u64
 }
 
-/// A duration that matters to a lease.
+/// Draws a duration on the scale of the TTL.
 fn length(plan: &Plan, rng: &mut SmallRng) -> Duration {
     let (least, most) = rng.one_of(&[(0.05, 0.4), (0.4, 0.9), (0.85, 1.15), (1.0, 3.0)]);
     rng.between(plan.ttl.mul_f64(least), plan.ttl.mul_f64(most))
 }
 
-/// At once, some time later, or just before or after the holder's deadline.
+/// Draws how long after a write a fault occurs: immediately, a little later, or just before or
+/// after the holder's deadline.
 fn delay_after_write(plan: &Plan, process: usize, rng: &mut SmallRng) -> Duration {
     let deadline = plan.ttl.mul_f64(0.9 * 1_000_000.0 / plan.processes[process].rate as f64);
     match rng.below(5) {
@@ -274,7 +278,7 @@ fn delay_after_write(plan: &Plan, process: usize, rng: &mut SmallRng) -> Duratio
     }
 }
 
-/// A fault of one process.
+/// Draws a fault that affects only `process`.
 fn process_fault(plan: &Plan, process: usize, rng: &mut SmallRng) -> FaultKind {
     let length = length(plan, rng);
     match rng.below(10) {
@@ -317,8 +321,9 @@ fn network_faults(plan: &Plan, rng: &mut SmallRng) -> FaultKind {
     FaultKind::Network { process, length: length(plan, rng), network_faults }
 }
 
-/// Lets the process with the fastest clock read slowly while the slowest holder renews for the last
-/// time. A read that began before that renewal may be the first to show it.
+/// Slows down the reads of the process with the fastest clock, while the holder with the slowest
+/// clock renews for the last time. A read that began before that renewal may then be the first to
+/// show it.
 pub(crate) fn slow_reader(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     let fastest = (0..plan.processes.len()).max_by_key(|process| plan.processes[*process].rate);
     let lost = isolation(plan, rng);
@@ -332,13 +337,13 @@ pub(crate) fn slow_reader(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     vec![Fault { time: before, kind }, lost]
 }
 
-/// Disconnects a holder right after its write has been applied, for longer than its lease. If
-/// another process waits, the two clocks then race.
+/// Disconnects a holder for longer than its lease, right after its write is applied. If another
+/// process is waiting, their two clocks then race.
 fn isolation(plan: &Plan, rng: &mut SmallRng) -> Fault {
     let slowest = (0..plan.processes.len()).min_by_key(|process| plan.processes[*process].rate);
     let process = slowest.unwrap_or_default();
     let nth = early(rng);
-    // Mostly after the answer has arrived. Before that, the holder would not count the write.
+    // Usually wait for the response to arrive. Until it does, the holder doesn't count the write.
     let soon = plan.latency.least + plan.latency.spread * rng.one_of(&[0, 2, 3, 3, 3]);
     let after = if rng.chance(70) { soon } else { rng.up_to(plan.ttl / 6) };
     let length = rng.between(plan.ttl, plan.ttl * 2);

@@ -1,9 +1,9 @@
-//! Runs on an uneven network, where one process is up to forty times as far from the store as
-//! another, and some requests stall.
+//! Plans runs on an uneven network, where one process has up to forty times the latency of another,
+//! and some requests stall.
 //!
-//! A distant process loses every race for a record against a near one. That only shows while the
-//! near one is busy, and the usual users rest too much for that. So most of these runs have a
-//! [`Scene`], in which all processes contend for one lock.
+//! A distant process loses every race for a record to a nearby one. That shows only while the
+//! nearby process is busy, and ordinary users are idle too often. Most of these runs therefore have
+//! a [`Scene`], in which all processes contend for one lock.
 
 use std::time::Duration;
 
@@ -16,22 +16,23 @@ use crate::rng::{Draw, number, stream};
 
 const NEAREST: Duration = Duration::from_millis(10);
 const HOUR: i64 = 3_600_000_000;
-/// The checker lets a call take dozens of round trips. To show that releases can starve a caller, one user
-/// has to release in each of them.
+/// Users in a service that is the run's only process. The checker allows a call dozens of round
+/// trips. To show that releases can starve a caller, some user has to release during each of them.
 const LONE_SERVICE_USERS: usize = 120;
-/// Beside other processes its holds are short, and more users would only make the run slower.
+/// Users in a service that runs alongside other processes. Its holds are then short, and more users
+/// would only slow the run down.
 const SERVICE_USERS: usize = 30;
 
-/// What has to be known of an uneven run before the rest of its plan is drawn.
+/// The parts of an uneven run that must be known before the rest of its plan is drawn.
 pub(super) struct Uneven {
     pub(super) scene: Option<Scene>,
-    /// Replaces the usual TTL, in seconds.
+    /// Overrides the usual TTL, in seconds.
     pub(super) ttl: Option<u64>,
     rng: SmallRng,
 }
 
 impl Uneven {
-    /// One run in four is uneven.
+    /// Returns `Some` for one seed in four.
     pub(super) fn draw(seed: u64) -> Option<Self> {
         if !number(seed, &[132_792]).is_multiple_of(4) {
             return None;
@@ -42,7 +43,7 @@ impl Uneven {
             10..=13 => (Some(SceneKind::DeadWaiters), Some(rng.one_of(&[8, 10, 30, 30, 90]))),
             14..=15 => (Some(SceneKind::Newcomers), Some(rng.one_of(&[10, 30]))),
             16..=18 => (Some(SceneKind::Service), Some(rng.one_of(&[10, 20, 20, 30]))),
-            // A lease may be longer than the 60 s of a ticket.
+            // Sometimes make the lease longer than a ticket's 60 s.
             _ => (None, rng.chance(15).then_some(90)),
         };
         let locks: &[_] =
@@ -51,7 +52,8 @@ impl Uneven {
         Some(Self { scene, ttl, rng })
     }
 
-    /// Changes a plan that has no faults yet. Returns whether it is to get the usual ones.
+    /// Makes `plan` uneven. It must not have any faults yet. Returns whether the usual faults
+    /// should be added.
     pub(super) fn apply(mut self, plan: &mut Plan) -> bool {
         let rng = &mut self.rng;
         if let Some(scene) = self.scene {
@@ -71,14 +73,14 @@ impl Uneven {
             Some(SceneKind::Service) => plan.add_service(rng),
             None => {}
         }
-        // Other faults would hide what the stalls alone do.
+        // Other faults would mask the effect of the stalls.
         let has_only_stalls = plan.has_stalls && rng.chance(50);
         !is_calm && !has_only_stalls
     }
 }
 
 impl Plan {
-    /// Leaves the scene's lock as the only one in use.
+    /// Makes the scene's lock the only one in use.
     fn set_scene(&mut self, scene: Scene, rng: &mut SmallRng) {
         let has_crowd = QueueLock::SHARED.contains(&scene.lock) && rng.chance(25);
         rng.skip_draw();
@@ -105,22 +107,23 @@ impl Plan {
             process.users = if has_crowd { rng.one_of(&[1, 2, 3]) } else { 1 };
         }
 
-        // Only the dates of its answers let such a store issue a first token.
+        // Without object timestamps, a first token can only come from the dates on responses.
         if rng.chance(if scene.kind == SceneKind::DeadWaiters { 50 } else { 10 }) {
             self.store.dates_objects = false;
             self.store.set_cloud(Some(self.store.cloud.unwrap_or(Cloud::Google)));
         }
     }
 
-    /// Puts the first process near the store, the last one far from it, and the others anywhere.
+    /// Puts the first process near the store, the last one far away, and the rest anywhere in
+    /// between.
     fn spread_out(&mut self, rng: &mut SmallRng) {
-        // A scene keeps to the distances at which a holder is promised to keep its lease.
+        // A scene stays within the latencies at which a holder is guaranteed to keep its lease.
         let limit = match self.scene {
             Some(_) => (self.ttl - Duration::from_secs(4)) / 40,
             None => self.ttl / 16,
         };
         let farthest = Duration::from_millis(rng.one_of(&[100, 200, 400, 400])).min(limit);
-        // The cost of steady traffic grows with the number of round trips in a TTL.
+        // The cost of simulating steady traffic grows with the number of round trips per TTL.
         let nearest = match self.scene {
             Some(Scene { kind: SceneKind::SteadyTraffic, .. }) => NEAREST.max(self.ttl / 500),
             Some(Scene { kind: SceneKind::Service, .. }) => farthest / rng.one_of(&[1, 1, 2]),
@@ -140,7 +143,7 @@ impl Plan {
         self.latency = Latency::of_round_trip(farthest.max(nearest));
     }
 
-    /// Lets the near process use the lock without a rest, and distant operators break it.
+    /// Makes the nearby process use the lock nonstop, while distant operators break it.
     fn add_steady_traffic(&mut self, rng: &mut SmallRng) {
         self.length = self.ttl * 2;
         self.habits.hold = self.ttl * 2;
@@ -160,8 +163,8 @@ impl Plan {
         }
     }
 
-    /// Gives one process more users than the semaphore has permits. Other processes may hold the lock for
-    /// longer than a TTL, so they have to renew their leases beside that traffic.
+    /// Gives one process more users than the semaphore has permits. Other processes may hold the
+    /// lock for longer than a TTL, so they have to renew their leases despite that traffic.
     fn add_service(&mut self, rng: &mut SmallRng) {
         self.length = self.ttl * 3 / 2;
         self.habits.hold = self.ttl * 2;
@@ -173,7 +176,8 @@ impl Plan {
             if self.processes.len() == 1 { LONE_SERVICE_USERS } else { SERVICE_USERS };
     }
 
-    /// Lets all processes but one die together, while one of them holds the lock and the others wait.
+    /// Kills all but one process at the same time, while one process holds the lock and the rest
+    /// wait.
     fn add_dead_waiters(&mut self, rng: &mut SmallRng) {
         self.leave_time_for_a_takeover();
         let at = rng.between(self.ttl / 2, self.ttl * 3 / 2);
@@ -184,12 +188,12 @@ impl Plan {
         }
     }
 
-    /// Lets a holder die while newcomers keep going to the front of the queue, because their clocks
-    /// are an hour behind. None of them stays for long enough to see the lease expire.
+    /// Kills a holder while newcomers keep jumping to the front of the queue, because their clocks
+    /// are an hour behind. No newcomer stays long enough to see the lease expire.
     fn add_newcomers(&mut self, rng: &mut SmallRng) {
         self.leave_time_for_a_takeover();
         self.is_calm = false;
-        // The dates of a cloud's answers let the newcomers correct their clocks.
+        // Usually remove the dates on responses, which would let newcomers correct their clocks.
         if self.store.dates_objects && rng.chance(70) {
             self.store.cloud = None;
         }
@@ -205,13 +209,14 @@ impl Plan {
         self.faults.push(Fault { time: FaultTime::At(at), kind });
     }
 
-    /// Makes holds long, so that a queue forms, and the run long enough for a late takeover to show.
+    /// Lengthens holds so that a queue forms, and lengthens the run so that a late takeover shows
+    /// up.
     fn leave_time_for_a_takeover(&mut self) {
         self.habits.hold = self.ttl * 2;
         self.length = self.ttl * 7 / 2 + Duration::from_secs(30);
     }
 
-    /// The habits of the users of `process`.
+    /// Returns the habits of the users in `process`.
     pub(crate) fn habits_of(&self, process: usize) -> Habits {
         let hold = Duration::from_millis(5);
         let brief = Habits { hold, check_interval: hold, max_hold: 0, ..self.habits };
@@ -224,7 +229,7 @@ impl Plan {
 }
 
 impl Latency {
-    /// A round trip of at most this time, and of at least nine tenths of it.
+    /// Returns a latency whose round trips take between nine tenths of `round_trip` and all of it.
     fn of_round_trip(round_trip: Duration) -> Self {
         Self { least: round_trip * 9 / 20, spread: round_trip / 20, tail: 0 }
     }

@@ -1,6 +1,6 @@
-//! The [`Clock`] that the library gets in the simulation.
+//! The [`Clock`] that the library uses in the simulation.
 //!
-//! It reads the clocks of its host. Its sleeps register with the world, and take no real time.
+//! It reads its host's simulated clocks. Sleeps register with the world, and take no real time.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -14,7 +14,7 @@ use leaselock::clock::{BootTime, Clock, ClockReading};
 use crate::clock::fixed_reading;
 use crate::world::{Shared, lock};
 
-/// The clock that the library gets.
+/// One process's view of its host's clocks.
 #[derive(Clone)]
 pub(crate) struct SimClock {
     pub(crate) world: Shared,
@@ -38,7 +38,7 @@ impl Clock for SimClock {
 }
 
 impl SimClock {
-    /// Sleeps for a duration by this clock.
+    /// Sleeps for `time`, as measured by this clock.
     pub(crate) fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
         self.sleep_until(self.now().boot.plus(time))
     }
@@ -75,7 +75,7 @@ impl Drop for Sleep {
         if let Some(number) = self.number {
             let waker =
                 lock(&self.clock.world).cancel_sleep(self.clock.process, self.until, number);
-            // The last reference to a task must not drop while the world is locked.
+            // This may be a task's last reference, so it must not drop while the world is locked.
             drop(waker);
         }
     }

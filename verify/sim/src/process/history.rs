@@ -1,7 +1,8 @@
-//! The records of items that have left the lists of a batch long ago.
+//! Fake records for items that left a batch's lists long ago.
 //!
-//! They exist only at the end of the batch's listings, and in a folder of their own, where `inspect` does not
-//! read them. If they were objects, the thousands of reads by inspections and pruners would take up the run.
+//! These records exist only as entries at the end of the batch's listings. They're in a separate
+//! folder, so that `inspect` doesn't read them. If they were real objects, the run would be
+//! dominated by thousands of reads from inspections and pruners.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use object_store::ObjectMeta;
 use crate::plan::items::PREFIX;
 use crate::world::{Shared, lock};
 
-/// The old records of one listing. It counts whether the library has taken all of them.
+/// The old records in one listing. On drop, counts whether the library consumed them all.
 pub(super) struct History {
     world: Shared,
     length: usize,
@@ -19,7 +20,8 @@ pub(super) struct History {
 }
 
 impl History {
-    /// It is empty unless `folder` is that of a batch with a history.
+    /// Returns the old records in `folder`. There are none unless it's the folder of a batch with a
+    /// history.
     pub(super) fn below(folder: &str, world: &Shared) -> Self {
         let batch = lock(world).plan.batch;
         let length = match batch {
@@ -50,7 +52,8 @@ impl Iterator for History {
 
 impl Drop for History {
     fn drop(&mut self) {
-        // No time passes between two names, so neither a timeout nor a fault ends a listing in the middle.
+        // No time passes between two names, so a listing that stopped partway was abandoned by the
+        // library, not ended by a timeout or a fault.
         if self.listed == 0 {
             return;
         }

@@ -1,7 +1,7 @@
-//! The [`ObjectStore`] that the library gets in the simulation.
+//! The [`ObjectStore`] that the library uses in the simulation.
 //!
-//! It holds no objects. It hands each request of its process to the simulated network, in `world::wire`,
-//! and waits for the answer, which may never come.
+//! It holds no objects itself. It passes each of its process's requests to the simulated network
+//! (`world::wire`), and waits for a response that may never come.
 
 use std::fmt;
 use std::future::ready;
@@ -23,7 +23,8 @@ use crate::objects::{Answer, DatedReply, Operation};
 use crate::process::history::History;
 use crate::world::{Shared, lock};
 
-/// Connects one process to the store. Dropping the future does not recall a request that was sent.
+/// Connects one process to the store. Dropping a request's future doesn't cancel the request once
+/// it has been sent.
 #[derive(Clone)]
 pub(crate) struct SimStore {
     pub(crate) world: Shared,
@@ -37,7 +38,7 @@ pub(crate) struct SimStore {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     User,
-    /// It breaks leases.
+    /// An operator, who breaks leases.
     Operator,
     Pruner,
 }
@@ -59,7 +60,8 @@ impl SimStore {
         self.observed_request(operation, &Extensions::new()).await
     }
 
-    /// Sends a request, and shows its fate and its date to the library as the HTTP connector would.
+    /// Sends a request, and reports its progress and the response's date to the library, as the
+    /// HTTP connector would.
     async fn observed_request(
         &self,
         operation: Operation,
@@ -75,8 +77,9 @@ impl SimStore {
     }
 
     async fn send(&self, operation: Operation) -> DatedReply {
-        // The check before pruning takes hundreds of requests. On the network, they would make up a
-        // large part of the run, and the pruner would never meet the users that wake up with it.
+        // Bypass the network for the store check before pruning. Its hundreds of requests would
+        // make up much of the run, and the pruner would never race with the users that wake up at
+        // the same time.
         if self.role == Role::Pruner && operation.is_check() {
             let mut world = lock(&self.world);
             let now = world.now;
@@ -87,7 +90,7 @@ impl SimStore {
         let answer = lock(&self.world).send(self.process, self.incarnation, operator, operation);
         match answer.await {
             Ok(reply) => reply,
-            // No answer will ever come. A real connection may hang forever, too.
+            // No response will ever come. A real connection can hang forever too.
             Err(_) => std::future::pending().await,
         }
     }

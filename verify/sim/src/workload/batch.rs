@@ -1,7 +1,7 @@
-//! Users that share a batch of `each`. Every call has a list and options of its own.
+//! Users that share an `each` batch. Every call has its own list and options.
 //!
-//! Most calls pass a closure. The others claim their items one by one, as the command and the
-//! packages do, and so can also cancel a claim, or finish an item after its lease has ended.
+//! Most calls pass a closure. The rest claim items one at a time, as the CLI and the language
+//! bindings do, so they can also cancel a claim, or finish an item after its lease has ended.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ struct Work {
     call: usize,
 }
 
-/// Tells the checker when an attempt ends, also if the library drops it.
+/// Tells the checker when an attempt ends, even if the library drops it.
 struct RunningAttempt<'a> {
     work: &'a Work,
     number: usize,
@@ -62,7 +62,7 @@ impl User {
         }
     }
 
-    /// After the end of faults, every item gets done.
+    /// Runs the whole batch after the faults have ended. Every item must get done.
     pub(super) async fn final_batch(&mut self, plan: BatchPlan) {
         self.inspect_batch().await;
         let call = BatchCall {
@@ -72,7 +72,8 @@ impl User {
             waits: true,
             is_final: true,
         };
-        // Without a limit, a worker would give up an item whose lease a late break has ended.
+        // Without `max_attempts`, a worker would give up on an item whose lease was ended by a late
+        // break.
         self.call_each(plan, self.each(plan).max_attempts(1000), call).await;
         self.inspect_batch().await;
     }
@@ -173,7 +174,8 @@ impl User {
         if plan.retention.is_none() {
             each = each.store_clock(self.rng.chance(self.habits.store_clock));
         }
-        // No fault outlasts the default, so no success would ever be left to a later call.
+        // No fault outlasts the default timeout, so with it no success would ever be left to a
+        // later call.
         if self.rng.chance(30) {
             each = each.record_timeout(Duration::ZERO);
         }
@@ -222,7 +224,7 @@ impl Work {
         RunningAttempt { work: self, number }
     }
 
-    /// How long an attempt takes, and whether it fails.
+    /// Draws how long an attempt takes, and whether it fails.
     fn draw_fate(&self, item: usize, attempt: usize) -> (Duration, bool) {
         let world = lock(&self.clock.world);
         if world.faults_ended() {

@@ -1,7 +1,7 @@
 //! Users that detach a lease from its guard, wait for a while, and try to resume it.
 //!
-//! The wait may outlast the TTL, so the lease is sometimes lost by then. A user that cannot resume
-//! its lease, or chooses not to, releases it by its holder id.
+//! The wait may outlast the TTL, so the lease is sometimes lost by then. A user that can't resume
+//! its lease, or chooses not to, releases it by holder id.
 
 use std::pin::pin;
 
@@ -12,11 +12,11 @@ use super::{Held, User};
 use crate::checker::Observer;
 use crate::rng::Draw;
 
-/// Attempts to resume a lease before it is released instead.
+/// How many times to try resuming a lease before releasing it instead.
 const TRIES: usize = 3;
 
 impl User {
-    /// Detaches a lease and resumes it later. Returns `None` if the lease ended meanwhile.
+    /// Detaches a lease and resumes it later. Returns `None` if the lease ended in the meantime.
     pub(super) async fn detach_and_resume(&mut self, held: Held, lock: &Lock) -> Option<Held> {
         let Held { guard: AnyGuard::Lock(guard), number } = held else { return Some(held) };
         match guard.detach().await {
@@ -78,7 +78,7 @@ impl User {
         None
     }
 
-    /// Resumes a detached lease. Returns `None` if the call was dropped.
+    /// Tries to resume a detached lease. Returns `None` if we dropped the call before it completed.
     async fn try_to_resume(&mut self, lock: &Lock, holder: HolderId) -> Option<Result<AnyGuard>> {
         let mut resuming = pin!(lock.resume(holder));
         let resumed = if self.rng.chance(20) {

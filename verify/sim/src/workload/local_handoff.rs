@@ -1,5 +1,5 @@
-//! Users that acquire one lock again and again, for short holds. Users of the same opened store
-//! hand the lock on inside their process.
+//! Users that repeatedly acquire one lock for short holds. Users of the same opened store form a
+//! *group*, and hand the lock off to each other within their process.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::checker::{HandoffGroup, Mode};
 use crate::plan::{HandoffPlan, Plan};
 use crate::rng::Draw;
 
-/// Most acquisitions in a row.
+/// The maximum number of acquisitions in one round.
 const IN_A_ROW: usize = 12;
 
 impl User {
@@ -35,7 +35,8 @@ impl User {
         self.pause(rest).await;
     }
 
-    /// Options that all users of a group share. Otherwise they could not share a lease.
+    /// Returns the options that all users in a group use. They must match for the users to share a
+    /// lease.
     pub(super) fn handoff_options(&mut self, which: usize) -> AcquireOptions {
         let habits = self.habits;
         let lock = self.lock(which).store_clock(self.rng.chance(habits.store_clock));
@@ -81,8 +82,8 @@ impl User {
         }
     }
 
-    /// Reports a loss. Some users keep the lost guard, and the other waiters of the process must
-    /// not wait for it.
+    /// Reports a loss, and sometimes keeps the lost guard. The process's other waiters must not
+    /// wait for that guard to be dropped.
     fn may_keep_lost(&mut self, held: Held, reason: &LossReason) {
         self.report_loss(&held, reason);
         if self.rng.chance(60) {
@@ -91,14 +92,14 @@ impl User {
         }
     }
 
-    /// Whether this user shares a lease in its last acquisition.
+    /// Draws whether this user's final acquisition shares a lease.
     pub(super) fn draw_handoff(&mut self) -> bool {
         self.plan.local_handoff.is_some() && self.rng.chance(70)
     }
 }
 
 impl Plan {
-    /// Whether the users of a process hand locks on to each other.
+    /// Whether the users in `process` hand off locks to each other.
     pub(super) fn hands_off(&self, process: usize) -> bool {
         self.local_handoff.is_some() || self.processes[process].hands_off
     }

@@ -1,7 +1,7 @@
-//! One interface for a lock and for the election of the same name.
+//! A common interface for a lock and the election of the same name.
 //!
-//! Both use the same record, so a leader and a holder must exclude each other. With these wrappers
-//! the same workload drives either, and the checker treats a leadership as a guard.
+//! Both use the same record, so a leader and a holder must exclude each other. These wrappers let
+//! one workload drive either, and let the checker treat a leadership as a guard.
 
 use std::ops::Deref;
 use std::time::Duration;

@@ -13,7 +13,7 @@ use crate::plan::Plan;
 use crate::rng::Draw;
 use crate::trace::Kind;
 
-/// Both locks, and the numbers of their guards.
+/// A guard for both locks, with the checker's guard number for each.
 struct LockPair {
     guard: MultiLockGuard,
     numbers: [usize; 2],
@@ -38,7 +38,7 @@ impl User {
         }
     }
 
-    /// Acquires and releases both locks after the end of faults. Both must succeed.
+    /// Acquires and releases both locks after the faults have ended. Both steps must succeed.
     pub(super) async fn final_multi_lock(&mut self) {
         let Some(both) = self.acquire_both(Mode::Forever, None).await else {
             return self.with_world(|world| {
@@ -56,7 +56,7 @@ impl User {
         let release = guard.release().await;
         let fine = match &release {
             Ok(outcome) => *outcome == ReleaseOutcome::Released,
-            // An operator's break may still have been on its way.
+            // An operator's break may still have been in flight.
             Err(error) => matches!(error.loss_reason(), Some(LossReason::Broken { .. })),
         };
         self.report_pair_release(numbers, Some(&release));
@@ -163,8 +163,8 @@ impl User {
         is_held
     }
 
-    /// Reports the loss of both locks: losing one loses both. Dropping the guard releases the
-    /// other.
+    /// Reports both locks as lost, because losing either one loses the pair. Dropping the guard
+    /// releases the other lock.
     fn report_pair_loss(&self, both: LockPair) {
         let phase = both.guard.watch().status().phase;
         let (is_explained, still) = (self.explains_end(&phase), both.guard.is_held());
@@ -199,7 +199,7 @@ impl User {
     }
 
     fn both(&self) -> MultiLock {
-        // The order does not matter.
+        // Pass the names in reverse, because their order doesn't matter.
         self.store.lock_all([1, 0].map(Plan::name)).ttl(self.ttl())
     }
 }

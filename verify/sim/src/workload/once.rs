@@ -1,5 +1,7 @@
-//! Work that runs once, perhaps in each period. Users start it, run it for some time, and record a
-//! result or fail. They also hold its key as a plain lock, and operators forget it.
+//! Users of run-once work, which may be scheduled to run once per period.
+//!
+//! A user starts the work, runs it for a while, and then records a result or fails. Users also hold
+//! the work's key as a plain lock, and operators forget the key.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -14,7 +16,7 @@ use crate::plan::{AttemptLimits, OncePlan};
 use crate::rng::Draw;
 use crate::trace::Kind;
 
-/// A run, with its guard's number in the checker, and the result that its work will have.
+/// A run, with the checker's number for its guard, and the result that its work will produce.
 struct Work {
     run: Run,
     number: usize,
@@ -22,7 +24,7 @@ struct Work {
 }
 
 impl User {
-    /// Uses one of the keys, for its work or as a plain lock.
+    /// Uses one of the keys, either to run its work or as a plain lock.
     pub(super) async fn key_round(&mut self, plan: OncePlan) {
         let which = self.plan.once_keys().start + self.rng.below(plan.keys);
         if !self.rng.chance(plan.plain_holds) {
@@ -36,7 +38,7 @@ impl User {
         }
     }
 
-    /// After the end of faults, each key can be held, and its work gets done.
+    /// Checks that, after the faults have ended, each key can be held and its work gets done.
     pub(super) async fn final_keys(&mut self) {
         let Some(plan) = self.plan.once else { return };
         for which in self.plan.once_keys() {
@@ -49,7 +51,7 @@ impl User {
         }
     }
 
-    /// Starts the work, and runs it unless it is done or another process runs it.
+    /// Starts the work, and runs it unless it's done or another process is running it.
     async fn once_round(&mut self, plan: OncePlan, which: usize) {
         let mode = self.rng.one_of(&[
             Mode::Forever,
@@ -65,7 +67,7 @@ impl User {
         };
         let Some(work) = self.start_run(plan, which, mode, limits).await else { return };
 
-        // Work that always outlasts its period would never find that period done.
+        // If the work always outlasted its period, no call would find the current period done.
         let longest = match plan.period {
             Some(period) if self.rng.chance(50) => period / 4,
             _ => self.habits.hold,
@@ -120,7 +122,7 @@ impl User {
             }
         };
         let outcome = match started {
-            // The caller has gone just as the run arrived, as a cancelled task of Python can.
+            // Model a caller that leaves just as the run arrives, like a cancelled Python task.
             Some(Ok(Start::Run(run))) if mode == Mode::Dropped && self.rng.chance(20) => {
                 drop(run.release_unused());
                 self.with_world(|world| world.count("runs released unused"));
@@ -156,7 +158,7 @@ impl User {
         Work { run, number, result: format!("r{call}") }
     }
 
-    /// Runs the work for some time, and then mostly records a result.
+    /// Runs the work for `time`, and then usually records a result.
     async fn run_and_record(&mut self, work: Work, time: Duration, fails_often: bool) {
         let until = self.clock_now().plus(time);
         loop {
@@ -224,7 +226,7 @@ impl User {
         }
     }
 
-    /// Reports a lost run. Mostly its work has finished all the same, and is recorded late.
+    /// Reports a lost run. Usually the work still finishes, and its result is recorded late.
     async fn finish_lost_run(&mut self, work: Work) {
         let Work { run, number, result } = work;
         match run.guard().watch().status().phase {
@@ -243,7 +245,7 @@ impl User {
         if self.rng.chance(20) {
             return self.with_world(|world| world.count("runs cancelled by a loss"));
         }
-        // Work that cannot be cancelled goes on, and others may come and go meanwhile.
+        // Model work that can't be cancelled. Other holders may come and go while it continues.
         if self.rng.chance(50) {
             let rest = self.rng.up_to(self.ttl() * 2);
             self.pause(rest).await;
@@ -270,7 +272,8 @@ impl User {
         let mut once = match plan.period {
             Some(period) => {
                 let schedule = Schedule::parse(&format!("{}s", period.as_secs()), Some("UTC"));
-                // The checker knows only the records of the plan, and a marker is an ordinary key.
+                // Don't write a marker. It's an ordinary key, but the checker knows only the
+                // records in the plan.
                 self.store
                     .once_per(key, schedule.expect("whole seconds are a schedule"))
                     .listed(false)
@@ -281,7 +284,8 @@ impl User {
         if let Some(limit) = limits.max_attempts {
             once = once.max_attempts(limit);
         }
-        // No fault outlasts the default, so no success would ever be left to a later call.
+        // No fault outlasts the default timeout, so with it no success would ever be left to a
+        // later call.
         if self.process.is_multiple_of(2) {
             once = once.record_timeout(Duration::ZERO);
         }

@@ -1,4 +1,4 @@
-//! Users that suspend their work while its lease is overdue, as `leaselock run` does.
+//! Users that suspend their work while their lease is overdue, as `leaselock run` does.
 
 use leaselock::{LeasePhase, LeaseWatch};
 
@@ -7,8 +7,8 @@ use crate::rng::Draw;
 use crate::trace::Kind;
 
 impl User {
-    /// Waits while the lease is overdue. Half of the users give up after a while. The others wait
-    /// for as long as it takes, so the run does not end unless the library finds out.
+    /// Waits while the lease is overdue. Half of the users give up after a while. The rest wait
+    /// indefinitely, so the run can't end unless the library resolves the lease.
     pub(super) fn sit_out_pause(
         &mut self,
         mut watch: LeaseWatch,
@@ -38,8 +38,8 @@ impl User {
         }
     }
 
-    /// Whether a guard that is neither held nor lost has a reason for that: its store is shut down,
-    /// or its lease is overdue and this user gives it up.
+    /// Whether there's a valid reason for a guard to be neither held nor lost: its store is shut
+    /// down, or its lease is overdue and this user is giving it up.
     pub(super) fn explains_end(&self, phase: &LeasePhase) -> bool {
         let is_overdue =
             *phase == LeasePhase::Overdue && self.plan.processes[self.process].renews_late;

@@ -1,4 +1,4 @@
-//! Pruners, which run the real `Store::prune` beside the users.
+//! Pruners, which run the real `Store::prune` concurrently with the users.
 
 use leaselock::prune::{KeptReason, PruneOptions, PruneProgress};
 use leaselock::{ErrorKind, Store};
@@ -6,7 +6,7 @@ use leaselock::{ErrorKind, Store};
 use crate::process::SimClock;
 use crate::world::lock;
 
-/// A pruner runs once over the whole store, which includes the members of a quorum.
+/// Prunes the whole store once, including the quorum's member stores.
 pub(crate) async fn prune(store: Store, clock: SimClock) {
     let pruning = lock(&clock.world).plan.pruning.expect("only such a run has pruners");
     let progress = PruneProgress::new();
@@ -21,8 +21,8 @@ pub(crate) async fn prune(store: Store, clock: SimClock) {
     let lacked_time = progress.report().kept.contains_key(&KeptReason::NoTime);
     let report = match result {
         Ok(report) => report,
-        // The clocks of a pruner and the store may run at such different rates that it distrusts the
-        // store's.
+        // The pruner may distrust the store's clock, if its rate differs too much from the pruner's
+        // own.
         Err(error) if error.kind() == ErrorKind::UnfitStore && lacked_time => progress.report(),
         Err(error) => return world.judge_error(clock.process, "pruning", error.kind()),
     };
@@ -34,7 +34,8 @@ pub(crate) async fn prune(store: Store, clock: SimClock) {
         world.counts.add_many(&format!("pruners kept: {}", reason.as_str()), count);
     }
 
-    // An update that creates would bring a pruned record back with its old counter.
+    // Pruning is unsafe if an update can create an object, because that would bring back a pruned
+    // record with its old counter.
     if report.unfit.is_some() != world.plan.store.updates_create {
         world.violate("pruning refuses exactly the stores on which it is unsafe", || {
             format!("{:?}", report.unfit)

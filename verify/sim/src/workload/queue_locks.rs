@@ -1,5 +1,5 @@
-//! Users of a fair lock, a plain lock, a read-write lock and a semaphore. They often wait in
-//! the queue, and so hold their locks under tickets.
+//! Users of a fair lock, a plain lock, a read-write lock and a semaphore. These users often wait in
+//! the queue, so they often hold their locks under tickets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,10 +32,10 @@ pub(super) enum LockRequest {
 /// A guard that the checker polls.
 pub(super) struct WatchedGuard {
     pub(super) guard: LockGuard,
-    /// Whether it is a writer's that has not been downgraded.
+    /// Whether this is a write guard that hasn't been downgraded.
     is_writer: bool,
     pub(super) number: usize,
-    /// The checker polls the guard through it. It outlives the guard.
+    /// The watch through which the checker polls the guard. It outlives the guard.
     pub(super) watch: Arc<LeaseWatch>,
 }
 
@@ -51,13 +51,13 @@ impl User {
         let time = self.rng.up_to(longest);
         self.rng.skip_draw();
         let locks = self.plan.all_queue_locks();
-        // A crowd that spread over both locks would be too small.
+        // Favour one lock, because a crowd spread over both would be too small.
         let favourite = locks[self.plan.seed as usize % locks.len()];
         let lock =
             if plan.has_crowd && self.rng.chance(90) { favourite } else { self.rng.one_of(locks) };
         let mode = self.draw_mode();
         let (request, limited) = self.draw_request(lock);
-        // A long hold of the whole lock would stop the traffic.
+        // A long exclusive hold would stop the steady traffic.
         let is_brief = self.plan.has_steady_traffic()
             && (request.claim().mode == LockMode::Exclusive || self.rng.chance(50));
         let time = if is_brief { time / 50 } else { time };
@@ -68,7 +68,7 @@ impl User {
         }
     }
 
-    /// Acquires and releases each lock after the end of faults. Both must succeed.
+    /// Acquires and releases each lock after the faults have ended. Both steps must succeed.
     pub(super) async fn final_queue_locks(&mut self) {
         for lock in self.plan.all_queue_locks() {
             if self.is_shut_down() {
@@ -106,14 +106,16 @@ impl User {
                 }
             }
         };
-        // An operator's break may still have been on its way.
+        // An operator's break may still have been in flight.
         let is_break = |reason: &LossReason| matches!(reason, LossReason::Broken { .. });
         self.release_last(held, lock.name(), is_break).await;
     }
 
-    /// Whether the lock has no record, and the protocol may forbid creating one. Its first token has to
-    /// come from the date of an answer or of an object. This store does not date its objects, and a
-    /// process stops trusting its answers' dates if their clocks drift apart by more than 0.1 %.
+    /// Whether the lock has no record, and the protocol may forbid creating one.
+    ///
+    /// A lock's first token must come from a response's date or an object's timestamp. Both can be
+    /// missing: the store may not timestamp its objects, and a process stops trusting response
+    /// dates if its clock and the store's drift apart by more than 0.1 %.
     fn may_lack_initial_token(&self, lock: QueueLock) -> bool {
         let store = &self.plan.store;
         let mut processes = self.plan.processes.iter();
@@ -127,7 +129,7 @@ impl User {
         self.rng.one_of(&[Forever, Forever, Forever, Forever, Once, Until, Dropped])
     }
 
-    /// Draws a request, and whether it may be lost to a hold limit.
+    /// Draws a request. Also returns whether its lease may be lost to a hold limit.
     fn draw_request(&mut self, lock: QueueLock) -> (LockRequest, bool) {
         let habits = self.habits;
         let (ttl, name) = (self.ttl(), lock.name());
@@ -183,7 +185,7 @@ impl User {
         }
     }
 
-    /// Reports an error, and learns the semaphore's limit from it.
+    /// Reports an error. If it's a limit mismatch, also adopts the semaphore's stored limit.
     fn report_semaphore_error(&mut self, what: &str, error: &Error) {
         if let (ErrorKind::LimitMismatch, Some(&stored)) = (error.kind(), error.detail()) {
             self.permits = stored;
@@ -191,7 +193,7 @@ impl User {
         self.report_error(what, error.kind());
     }
 
-    /// Acquires a lock.
+    /// Tries to acquire a lock whose guard the checker polls, and reports the outcome.
     pub(super) async fn acquire_watched(
         &mut self,
         request: &LockRequest,
@@ -242,7 +244,7 @@ impl User {
         WatchedGuard { guard, is_writer: matches!(request, LockRequest::Write(_)), number, watch }
     }
 
-    /// Holds a lock for some time, and checks the guard now and then.
+    /// Holds a lock for `time`, checking the guard at random intervals.
     pub(super) async fn hold_watched(&mut self, mut held: WatchedGuard, time: Duration) {
         let until = self.clock_now().plus(time);
         loop {
@@ -282,13 +284,13 @@ impl User {
         self.release_watched(held).await;
     }
 
-    /// Downgrades a writer to a reader. If that fails, the user drops the guard.
+    /// Downgrades a writer to a reader. If that fails, drops the guard and returns `None`.
     async fn downgrade(&self, writer: WatchedGuard) -> Option<WatchedGuard> {
         let WatchedGuard { guard, number, watch, .. } = writer;
         let claim = Claim { mode: LockMode::Shared, permits: 1 };
-        // The user stops writing before the downgrade, whatever its result.
+        // The user stops writing before the downgrade, whether or not it succeeds.
         self.with_world(|world| world.checker.guard_claims(number, claim));
-        // The result of the downgrade also reports a loss.
+        // A loss during the downgrade is reported through the downgrade's result.
         self.with_world(|world| world.checker.guard_is_busy(number, true));
 
         let began = self.with_world(|world| world.now);
@@ -309,7 +311,7 @@ impl User {
         Some(WatchedGuard { guard, is_writer: false, number, watch })
     }
 
-    /// Releases a lock, in one of several ways.
+    /// Releases a lock by dropping the guard or calling `release`, which we sometimes cancel.
     async fn release_watched(&mut self, held: WatchedGuard) {
         let WatchedGuard { guard, number, watch, .. } = held;
         self.with_world(|world| world.guard_releasing(number));
@@ -363,7 +365,7 @@ impl User {
         });
     }
 
-    /// Reports why a guard is not held any more.
+    /// Reports why a guard is no longer held.
     pub(super) fn report_watched_end(&self, held: WatchedGuard) {
         match held.watch.status().phase {
             LeasePhase::Lost(reason) => self.report_watched_loss(held, &reason),

@@ -1,4 +1,4 @@
-//! Users of a lock over three stores. A majority of two decides.
+//! Users of a quorum lock over three stores. Two stores make a majority.
 
 use leaselock::quorum::{Quorum, QuorumLock};
 use leaselock::{LockOptions, LossReason, ReleaseOutcome};
@@ -27,7 +27,7 @@ impl User {
         }
     }
 
-    /// Acquires and releases the lock after the end of faults. Both must succeed.
+    /// Acquires and releases the lock after the faults have ended. Both steps must succeed.
     pub(super) async fn final_quorum_lock(&mut self) {
         let Some(quorum) = self.quorum.clone() else { return };
         let request = LockRequest::Quorum(self.quorum_lock(&quorum));
@@ -45,8 +45,8 @@ impl User {
         quorum.lock(Plan::QUORUM).ttl(self.ttl())
     }
 
-    /// Releases a guard after the end of faults. This must succeed, unless the lease was lost for
-    /// an `excused` reason.
+    /// Releases a guard after the faults have ended. This must succeed, unless the lease was lost
+    /// for a reason that `excused` accepts.
     pub(super) async fn release_last(
         &mut self,
         held: WatchedGuard,

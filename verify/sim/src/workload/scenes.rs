@@ -1,4 +1,4 @@
-//! The users of a scene, who all contend for one lock.
+//! The users in a [`Scene`], who all contend for one lock.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use crate::process::open_short_lived;
 use crate::rng::Draw;
 
 impl User {
-    /// Plays its part once. A short-lived user opens a store for that, which knows nothing yet.
+    /// Plays this user's part once. A short-lived user does so with a newly opened store, which has
+    /// no cached state.
     pub(super) async fn scene_round(&mut self, scene: Scene) {
         if !self.plan.processes[self.process].is_short_lived {
             return self.play_part(scene).await;
@@ -37,7 +38,8 @@ impl User {
         match self.acquire_watched(&request, which, (mode, false)).await {
             Some(held) => {
                 if part == Part::Service {
-                    // The checker only knows of a loss once the user has reported it.
+                    // Watch for a loss, because the checker learns of one only when the user
+                    // reports it.
                     tokio::select! {
                         biased;
                         reason = held.guard.lost() => return self.report_watched_loss(held, &reason),
@@ -47,19 +49,22 @@ impl User {
                 let time = self.rng.up_to(self.habits.hold);
                 self.hold_watched(held, time).await;
             }
-            // A call that fails without a request would otherwise be repeated in the same instant.
+            // Without a pause, a call that fails without a request would loop at the same instant.
             None => self.pause(Duration::from_millis(10)).await,
         }
     }
 
-    /// A time for which a user of the service holds `lock`. Those who have acquired it together release
-    /// it a little less than a round trip apart, whereas random times would soon leave a gap.
+    /// Returns how long this service user should hold `lock`.
+    ///
+    /// Users that acquired the lock together release it at intervals of just under a round trip.
+    /// Random hold times would soon leave a gap between releases.
     fn staggered_hold(&self, lock: QueueLock) -> Duration {
         let process = &self.plan.processes[self.process];
         let round_trip = process.latency.unwrap_or(self.plan.latency).least * 2;
         let step = round_trip * 7 / 8;
-        // Another process is only promised its lease if the releases stop soon after it has asked for a
-        // pause. And of a semaphore, half of the permits are held by those of the write before.
+        // Another process is guaranteed to keep its lease only if the releases stop soon after it
+        // asks for a pause. And for a semaphore, half of the permits are held by the users that the
+        // previous write admitted.
         let together = if lock == QueueLock::RwLock && self.plan.processes.len() == 1 {
             process.users
         } else {
@@ -68,7 +73,8 @@ impl User {
         step * (1 + self.number % together) as u32
     }
 
-    /// Asks for as little of `lock` as there is, so that others can hold it too.
+    /// Returns a request for the smallest possible share of `lock`, so that other users can hold it
+    /// too.
     fn smallest_request(&self, lock: QueueLock) -> LockRequest {
         let (name, ttl) = (lock.name(), self.ttl());
         match lock {

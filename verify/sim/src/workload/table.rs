@@ -1,4 +1,4 @@
-//! A table that holders write with a fence. Some write long after they have lost the lock.
+//! Users that write to a table through a fence. Some write long after they have lost the lock.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::plan::Plan;
 use crate::rng::Draw;
 
 impl User {
-    /// Claims the table and adds a row, now or later.
+    /// Claims the table, and either adds a row now or saves the claim for later.
     pub(super) async fn write_table(&mut self, held: &Held) {
         let fence = held.guard.fence(&self.objects());
         let token = held.guard.token().get();
@@ -30,7 +30,7 @@ impl User {
         }
     }
 
-    /// Writes with the claim that was set aside.
+    /// Adds a row using the saved claim, if there is one.
     pub(super) async fn resume_claim(&mut self) {
         let Some(mut claimed) = self.paused_claim.take() else { return };
         self.add_row(&mut claimed).await;
@@ -62,7 +62,7 @@ impl User {
                     world.checker.row_not_written(world.now, token, row, &error)
                 });
                 self.report_error("the table", kind);
-                // The claim may still be valid.
+                // The claim may still be valid, so sometimes use it again.
                 if kind == ErrorKind::Unconfirmed && self.rng.chance(50) {
                     Box::pin(self.add_row(claimed)).await;
                 }

@@ -1,8 +1,8 @@
-//! What happens to a host: its process starts, sleeps, pauses and dies, and its clocks are read and
-//! set.
+//! Operations on a host: starting, pausing and killing its process, running its timers, and reading
+//! and setting its clocks.
 //!
-//! Tasks that sleep leave their wakers with the host, and the world schedules an event for the
-//! earliest one. Timers may fire late, but never early.
+//! A sleeping task (a *sleeper*) registers its waker with the host, and the world schedules an
+//! event for the earliest one. Timers may fire late, but never early.
 
 use std::task::Waker;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use crate::host::State;
 use crate::rng::Draw;
 use crate::trace::Kind;
 
-/// No working program reads the clock this often within one instant.
+/// This many clock reads within one instant mean that a process is spinning.
 const SPINNING: u64 = 200_000;
 
 impl World {
     pub(crate) fn read_clock(&mut self, process: usize) -> ClockReading {
         self.readings += 1;
-        // The check repeats, because a task that this panic drops may read its clock once more.
+        // Use multiples, because a task dropped by this panic may read its clock once more.
         if self.readings.is_multiple_of(SPINNING) {
             let what = || format!("process {process} spins without waiting for anything");
             self.violate("every call makes progress", what);
@@ -56,7 +56,7 @@ impl World {
         self.hosts[process].sleepers.remove(&(until, number))
     }
 
-    /// Removes the sleepers of a process whose time has come.
+    /// Removes a process's due sleepers, and returns their wakers.
     pub(crate) fn take_due_sleepers(&mut self, process: usize) -> Vec<Waker> {
         self.readings = 0;
         let host = &mut self.hosts[process];
@@ -71,13 +71,14 @@ impl World {
         wakers
     }
 
-    /// Schedules the next wake-up of a process, for its first sleeper.
+    /// Schedules a process's next wake-up, for its earliest sleeper.
     pub(crate) fn schedule_wake(&mut self, process: usize) {
         let late = self.plan.processes[process].max_timer_delay;
         let host = &mut self.hosts[process];
         let Some(((until, _), _)) = host.sleepers.first_key_value() else { return };
         let due = host.clock.true_time_of(*until).max(self.now);
-        // Timers fire late, never early. A second call does not delay them further.
+        // Timers fire late, never early. Keep a suitable wake-up, so that a second call doesn't add
+        // more delay.
         if host.wake_at.is_some_and(|at| at > self.now && at >= due && at <= due + late) {
             return;
         }
@@ -86,7 +87,7 @@ impl World {
         self.events.add(at, Event::Wake(process));
     }
 
-    /// Whether a scheduled wake-up is still the current one.
+    /// Whether a wake-up event is still current, and hasn't been superseded.
     pub(crate) fn is_wake_due(&mut self, process: usize) -> bool {
         let host = &mut self.hosts[process];
         let right = host.wake_at == Some(self.now);
@@ -112,7 +113,7 @@ impl World {
         incarnation
     }
 
-    /// Kills the process. The caller drops the returned wakers after it has unlocked the world.
+    /// Kills the process. The caller must unlock the world before dropping the returned wakers.
     #[must_use]
     pub(crate) fn kill(&mut self, process: usize) -> Vec<Waker> {
         let host = &mut self.hosts[process];
@@ -162,8 +163,10 @@ impl World {
         true
     }
 
-    /// Sets the wall clock. It only jumps forward if the host also freezes during the run. A
-    /// pause that neither clock counts is outside the promise.
+    /// Makes the wall clock jump.
+    ///
+    /// If the host also freezes during the run, the jump is always forwards. A backward jump could
+    /// hide the freeze from both clocks, and such a pause is outside the guarantees.
     pub(crate) fn jump(&mut self, process: usize, micros: i64) {
         let micros = if self.plan.freezes(process) { micros.abs() } else { micros };
         self.hosts[process].clock.jump(micros);

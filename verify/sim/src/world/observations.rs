@@ -1,8 +1,9 @@
-//! The methods by which users and the run tell the checker what they have observed.
+//! The methods that users and the main loop call to report their observations to the checker.
 //!
-//! The checker is a field of the world and cannot reach the rest of it. Most methods here therefore
-//! only add what it needs, such as the true time and the hosts with their clocks. The others delete
-//! records, follow shutdowns, and decide when a run is over.
+//! The checker is a field of the world, and can't access the other fields. Most methods here
+//! therefore just forward a call with the extra state that the checker needs, such as the true time
+//! and the hosts with their clocks. The rest delete records, track shutdowns, and decide when a run
+//! is over.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +40,8 @@ impl World {
         self.checker.call_ends(self.now, call, outcome, shut_down, &mut self.events);
     }
 
-    /// Expects a call in this `mode` to return in time, if it does not wait, or only for `limit`.
+    /// Schedules a check that the call returns in time, if its `mode` doesn't wait, or waits only
+    /// for `limit`.
     pub(crate) fn expect_return(&mut self, call: usize, mode: Mode, limit: Duration, claim: Claim) {
         let limit = match mode {
             Mode::Once => Duration::ZERO,
@@ -50,7 +52,7 @@ impl World {
         self.checker.expect_return(now, call, (limit, claim.mode), hosts, &mut self.events);
     }
 
-    /// A break, a resize or a downgrade that `began` then has returned.
+    /// Called when a break, resize or downgrade that started at `began` returns.
     pub(crate) fn update_ends<T>(
         &mut self,
         process: usize,
@@ -84,7 +86,7 @@ impl World {
         self.checker.guard_checked(self.now, guard, held, &self.hosts);
     }
 
-    /// A holder called `confirm` at `began`.
+    /// Called with the result of a `confirm` call that started at `began`.
     pub(crate) fn guard_confirmed(
         &mut self,
         guard: usize,
@@ -106,14 +108,14 @@ impl World {
         self.checker.watch_shared_lease(self.now, guard, &mut self.events);
     }
 
-    /// A detached lease was resumed.
+    /// Called when a detached lease is resumed.
     pub(crate) fn guard_resumed(&mut self, guard: usize, observer: Observer, status: LeaseStatus) {
         let process = self.checker.holder_of(guard);
         self.note(Some(process), Kind::Holding, || "resumes a lease".into());
         self.checker.guard_resumed(self.now, guard, observer, status, &self.hosts);
     }
 
-    /// A detached lease was released or lost.
+    /// Called when a detached lease is released or lost.
     pub(crate) fn detached_guard_ended(&mut self, guard: usize) {
         self.checker.detached_guard_ended(self.now, guard);
         self.guard_ends(guard);
@@ -139,7 +141,7 @@ impl World {
     ) {
         self.checker.guard_released(self.now, guard, release, &self.hosts);
         self.checker.watch_shared_lease(self.now, guard, &mut self.events);
-        // The checker has judged a loss by its reason.
+        // If the error was a loss, the checker has already checked its reason.
         if let Some(Err(error)) = release
             && error.loss_reason().is_none()
         {
@@ -148,27 +150,28 @@ impl World {
         }
     }
 
-    /// A call that has just begun asks for the work of its key, and not for a plain hold.
+    /// Marks a call that has just begun as asking to run its key's work, rather than for a plain
+    /// hold.
     pub(crate) fn call_asks_for_work(&mut self, call: usize, limits: AttemptLimits) {
         self.checker.call_asks_for_work(self.now, call, limits, &self.hosts);
     }
 
-    /// A call has got a run with this `guard`.
+    /// Called when `call` starts a run under `guard`.
     pub(crate) fn work_begins(&mut self, call: usize, guard: usize, told: RunFacts) {
         self.checker.work_begins(self.now, call, guard, told, &self.hosts);
     }
 
-    /// A call for the work of a key has failed.
+    /// Called when a call for a key's work fails.
     pub(crate) fn judge_failed_start(&mut self, call: usize, error: &leaselock::Error) -> Outcome {
         self.checker.judge_failed_start(self.now, call, error, &self.hosts)
     }
 
-    /// A call reports that the work is done.
+    /// Called when a call reports that the work is already done.
     pub(crate) fn reported_done(&mut self, call: usize, token: u64, result: &str) {
         self.checker.reported_done(self.now, call, token, result, &self.hosts);
     }
 
-    /// A run tried to record its result.
+    /// Called when a run has tried to record its result.
     pub(crate) fn run_finished(
         &mut self,
         guard: usize,
@@ -201,8 +204,8 @@ impl World {
         }
     }
 
-    /// The work on an item of a batch begins, and with it the faults that aim at it. Returns the number of the
-    /// attempt.
+    /// Called when work on a batch item starts. Triggers any faults aimed at this attempt, and
+    /// returns the attempt's number.
     pub(crate) fn attempt_begins(&mut self, process: usize, attempt: Attempt) -> usize {
         for (number, fault) in self.plan.faults.iter().enumerate() {
             if let FaultTime::Attempt { process: whose, nth } = fault.time
@@ -228,16 +231,17 @@ impl World {
         self.checker.expect_successors(self.now, process, &self.hosts, &mut self.events);
     }
 
-    /// A person deletes a record, but not in its first seconds. Tokens start from the store's time,
-    /// and `docs/internals/protocol.md` promises nothing about such a young record.
+    /// Simulates deleting a record by hand, unless the record is only a few seconds old. Tokens
+    /// start from the store's time, so `docs/internals/protocol.md` guarantees nothing if such a
+    /// new record is deleted.
     pub(crate) fn delete(&mut self, which: usize) {
         let key = format!("{}.lock", Plan::name(which));
         let Some(made) = self.objects.get(&key).map(|object| object.made) else { return };
-        // Where an update creates a missing object, a holder would not notice the deletion.
+        // If updates can create a missing object, a holder wouldn't notice the deletion.
         if self.now < made + self.youth() || self.plan.store.updates_create {
             return;
         }
-        // A creation that has been held back for a lull relies on the age of what is deleted.
+        // A create that is held back for a lull relies on only old records being deleted.
         if self.plan.pruning.is_some() {
             return;
         }
@@ -247,9 +251,11 @@ impl World {
         self.note(None, Kind::Fault, || format!("a person deletes {key}"));
     }
 
-    /// Age below which nobody deletes a record: how far the store's dates can be apart, and the time
-    /// of its creation. Dates are rounded down by 1 s, and the hosts that date objects differ by 2 s.
-    /// The dates of a cloud's answers can be a further second behind those.
+    /// Returns the minimum age at which a record may be deleted by hand: the largest error in the
+    /// store's dates, plus the time that the create takes.
+    ///
+    /// Dates are rounded down by up to 1 s, and the servers that timestamp objects differ by up to
+    /// 2 s. The dates on a cloud's responses can lag those by another second.
     fn youth(&self) -> Time {
         let seconds = if self.plan.store.cloud.is_some() { 4 } else { 3 };
         Duration::from_secs(seconds) + self.plan.round_trip() * 4
@@ -294,7 +300,7 @@ impl World {
         host.users = host.users.saturating_sub(1);
     }
 
-    /// Whether all users have finished after the end of faults.
+    /// Whether the faults have ended and all users have finished.
     pub(crate) fn is_over(&self) -> bool {
         self.faults_ended() && self.hosts.iter().all(|host| host.users == 0 && !host.shutting_down)
     }
@@ -307,7 +313,8 @@ impl World {
         self.violate("without faults every user gets its locks in time", || late.join(" "));
     }
 
-    /// Time for the leases of dead processes to expire, and for every user to get each lock once.
+    /// Returns the time allowed for dead processes' leases to expire, and for every user to acquire
+    /// each lock once.
     pub(crate) fn time_to_finish(&self) -> Time {
         let users: usize = self.hosts.iter().map(|host| host.users).sum();
         let turns = (users * self.plan.keys()) as u32 + 4;
@@ -316,7 +323,7 @@ impl World {
         self.plan.on_slowest_clock(lease + turn * turns)
     }
 
-    /// The guards to poll now. The caller polls them after it has unlocked the world.
+    /// Returns the guards to poll now. The caller must unlock the world before polling them.
     pub(crate) fn guards_to_poll(&mut self) -> Vec<(usize, Arc<LeaseWatch>)> {
         self.checker.guards_to_poll(&self.hosts)
     }

@@ -1,8 +1,8 @@
-//! The two faults that belong to runs with pruners.
+//! The two faults that occur only in runs with pruners:
 //!
-//! A conditional delete may arrive late or twice. And the creation of a record may be held back for
-//! a whole lull, so that it arrives after others have created the record, used it, and had it
-//! pruned.
+//! - A conditional delete may arrive late or twice.
+//! - A record's create may be held back for a whole lull. It then arrives after other processes
+//!   have created, used and pruned the record.
 
 use object_store::PutMode;
 
@@ -12,8 +12,8 @@ use crate::plan::faults::{Failure, RequestFault};
 use crate::rng::{Draw, stream};
 
 impl World {
-    /// The fault of a request that `process` sends now, if it has one of those that belong to
-    /// pruning. The process may be paused until its request arrives.
+    /// Returns the pruning fault, if any, for a request that `process` is sending now. May also
+    /// pause the process until the request arrives.
     pub(crate) fn inject_pruning_fault(
         &mut self,
         process: usize,
@@ -39,15 +39,16 @@ impl World {
                 if !rng.chance(30) {
                     return None;
                 }
-                // With one in each lull, nothing else of an acquisition is as late as its creation.
-                // The guarantees do not cover that.
+                // Hold back at most one create per lull, so that no other request from an
+                // acquisition is as late as its create. The guarantees don't cover that case.
                 let end = pruning.next_end_of_lull(self.now)?;
                 if self.late_creation_due.replace(end) == Some(end) {
                     return None;
                 }
                 let delay = end - self.now + rng.up_to(self.plan.round_trip() * 3);
-                // If an earlier copy has been applied, a paused process would update that version just as
-                // late. `docs/internals/protocol.md` lists that among its limits.
+                // Pause only for the first copy. If an earlier copy was applied, the paused process
+                // would update that version just as late, which is a limit listed in
+                // `docs/internals/protocol.md`.
                 if rng.chance(50) && is_first_copy {
                     self.pause(process, delay + self.plan.round_trip(), false);
                 }

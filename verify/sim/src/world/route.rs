@@ -1,8 +1,8 @@
-//! Decides what the network does to one request, at the moment when it is sent.
+//! Decides what the network does to a request, at the moment that it's sent.
 //!
-//! A [`Route`] says when the request reaches the store, which may be never or more than once, and
-//! what its sender hears. It begins as a plain round trip with a random latency. Each fault that
-//! hits the request then changes it.
+//! A [`Route`] says when the request reaches the store (possibly never, or more than once), and
+//! what response the sender gets. It starts as a plain round trip with random latency, and is then
+//! modified by each fault that hits the request.
 
 use std::time::Duration;
 
@@ -14,27 +14,27 @@ use crate::plan::faults::{Failure, ListingFault, NetworkFaults, RequestFault, Ta
 use crate::plan::{Latency, Plan};
 use crate::rng::Draw;
 
-/// Route of one request.
+/// What the network does to one request and its response.
 #[derive(Clone, Debug)]
 pub(crate) struct Route {
-    /// Arrival times of the request and its duplicates at the store, measured from the send. A lost
-    /// request has none.
+    /// When the request and any duplicates reach the store, relative to the send. Empty if the
+    /// request is lost.
     pub(crate) copies: Vec<Duration>,
     pub(crate) response: Response,
-    /// What is wrong with the answer, if the request is a listing.
+    /// What is wrong with the response, if the request is a listing.
     pub(crate) listing_fault: Option<ListingFault>,
-    /// Whether no fault affects it.
+    /// Whether the route is free of faults.
     pub(crate) plain: bool,
 }
 
-/// The answer that the process receives.
+/// The response that the process receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Response {
-    /// No answer.
+    /// No response arrives.
     Missing,
-    /// The store's answer to this copy, with this delay after its arrival.
+    /// The store's response to this `copy`, delivered `after` that copy's arrival.
     FromStore { copy: usize, after: Duration },
-    /// A failure, with this delay after the send, whatever the store answers.
+    /// A failure, delivered `after` the send, regardless of how the store responds.
     Failed { failure: Failure, after: Duration },
 }
 
@@ -55,7 +55,7 @@ fn travel(latency: &Latency, rng: &mut SmallRng) -> Duration {
 }
 
 impl Route {
-    /// The same route with a fault.
+    /// Applies a fault to this route.
     pub(crate) fn with_fault(mut self, fate: RequestFault) -> Self {
         self.plain = false;
         let there = self.copies.first().copied().unwrap_or_default();
@@ -93,15 +93,15 @@ impl Route {
         self
     }
 
-    /// The same route if the request or its answer takes 1 to 5 s longer, as some do on a healthy
-    /// store.
+    /// Delays the request or its response by 1 to 5 s. This sometimes happens on a healthy store,
+    /// so it doesn't count as a fault.
     pub(crate) fn with_stall(self, rng: &mut SmallRng) -> Self {
         let by = rng.between(Duration::from_secs(1), Duration::from_secs(5));
         let stall = rng.one_of(&[RequestFault::Late(by), RequestFault::SlowAnswer(by)]);
         Self { plain: true, ..self.with_fault(stall) }
     }
 
-    /// The same route for a client that reports a failure after `limit` without an answer.
+    /// Makes the client report a failure after `limit` if no response is coming.
     pub(crate) fn with_client_timeout(mut self, limit: Duration) -> Self {
         if self.response == Response::Missing {
             self.response = Response::Failed { failure: Failure::Generic, after: limit };
@@ -109,7 +109,7 @@ impl Route {
         self
     }
 
-    /// The same route while the network has these faults.
+    /// Applies the current network faults to this route.
     pub(crate) fn with_network_faults(
         self,
         network_faults: NetworkFaults,
@@ -142,18 +142,18 @@ impl Route {
     }
 }
 
-/// Network faults during a window of time.
+/// Network faults that last for a window of time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FaultWindow {
     pub(crate) until: Time,
-    /// Affects only this process.
+    /// The process affected, or `None` for all processes.
     pub(crate) process: Option<usize>,
     pub(crate) target: Target,
     pub(crate) network_faults: NetworkFaults,
 }
 
 impl FaultWindow {
-    /// Whether it affects this request of this process.
+    /// Whether this window affects `operation`, sent by `process` at `now`.
     pub(crate) fn hits(&self, now: Time, process: usize, operation: &Operation) -> bool {
         self.until > now
             && self.process.is_none_or(|whose| whose == process)

@@ -1,9 +1,12 @@
-//! The simulated network: requests on their way to the store, and answers on their way back.
+//! The simulated network, which carries requests to the store and responses back.
 //!
-//! The requests that a process makes in one step wait in an outbox, and are then sent in a fixed
-//! order. Each gets a route, which schedules its arrivals. On arrival the store executes it, the
-//! checker sees what was written, and the answer is scheduled unless a fault loses it. A request in
-//! flight still arrives if its sender has given up or died, which is how late writes come about.
+//! The requests that a process makes in one step collect in an outbox, and are then sent in a fixed
+//! order. Each is given a route, which schedules its arrivals. On arrival, the store executes the
+//! request, the checker sees what was written, and the response is scheduled unless a fault drops
+//! it.
+//!
+//! A request in flight still arrives if its sender has given up or died. That's how late writes
+//! happen.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,14 +30,14 @@ use crate::plan::faults::{
 use crate::rng::{Draw, stream};
 use crate::trace::Kind;
 
-/// The store's client fails a listing after this time. The library sets no limit of its own.
+/// The store client's timeout for a listing. The library doesn't set one of its own.
 const LISTING: Duration = Duration::from_secs(30);
-/// The check of a store waits 30 s for a request without an answer, by a clock that may be slow. Guarantee 4 does not
-/// apply meanwhile, because its condition is that "the store answers".
+/// How long the store check may wait for an unanswered request: 30 s, on a clock that may be slow.
+/// Guarantee 4 doesn't apply meanwhile, because it requires the store to respond.
 const UNANSWERED_CHECK: Duration = Duration::from_secs(35);
 
 impl World {
-    /// Queues a request. The returned channel receives its answer.
+    /// Queues a request, and returns the channel that will receive its response.
     pub(crate) fn send(
         &mut self,
         process: usize,
@@ -52,8 +55,8 @@ impl World {
         receiver
     }
 
-    /// Sends the requests of one step, in the order of their keys. A tokio without a seed runs the
-    /// tasks that one channel wakes in any order.
+    /// Sends the requests from one step. They're sorted by key, because an unseeded tokio runs the
+    /// tasks woken by a channel in arbitrary order.
     pub(crate) fn dispatch(&mut self) {
         let mut outbox = std::mem::take(&mut self.outbox);
         outbox.sort_by(|a, b| a.operation.key().cmp(b.operation.key()));
@@ -104,13 +107,14 @@ impl World {
         }
     }
 
-    /// Route of a new request, and the number of earlier ones of its kind from this process.
+    /// Draws the route for a new request. Also returns the number of earlier requests of the same
+    /// kind from this process.
     fn route(&mut self, process: usize, operation: &Operation) -> (Route, u64) {
         let plan = Arc::clone(&self.plan);
         let host = &mut self.hosts[process];
         let writes = matches!(operation, Operation::Put { .. });
-        // One process runs the check, and the others wait for it by reading its claim: see "Waits for a
-        // free lock" in docs/reference/bounds.md.
+        // One process runs the store check, and the others wait for it by reading its claim. See
+        // "Waits for a free lock" in docs/reference/bounds.md.
         if operation.is_check() || operation.key().ends_with(".leaselock/checking") {
             host.check_began.get_or_insert(self.now);
             host.checks_until = host.checks_until.max(self.now);
@@ -188,7 +192,7 @@ impl World {
         (route, nth)
     }
 
-    /// A request, or a duplicate of it, reaches the store.
+    /// Called when a request, or a duplicate of it, reaches the store.
     pub(crate) fn arrive(&mut self, number: u64, copy: usize) {
         let Some(request) = self.requests.get(&number) else { return };
         if copy > 0 {
@@ -203,8 +207,8 @@ impl World {
         let skew = self.plan.store.skew;
         let ahead = rng.up_to(skew * 2).as_micros() as i64 - skew.as_micros() as i64;
         if self.checker.is_from_before_a_deletion(&operation, sent) {
-            // `docs/internals/protocol.md` promises nothing for a create that is only a little
-            // late, after a person has deleted the record. So it is dropped.
+            // Drop the request. `docs/internals/protocol.md` guarantees nothing for a create that
+            // arrives only slightly late, after the record was deleted by hand.
             self.counts.add("creates from before a deletion");
             self.note(Some(process), Kind::Lost, || format!("#{number} from before a deletion"));
             return;
@@ -312,7 +316,7 @@ impl World {
         }
     }
 
-    /// A write of a record, or of the table, has been applied.
+    /// Called when a write to a record or the table is applied.
     fn applied(
         &mut self,
         writer: Writer,
@@ -368,7 +372,8 @@ impl World {
         self.events.add(self.now + after, Event::Answer { request: number, reply });
     }
 
-    /// An answer reaches its process. The caller sends it on after it has unlocked the world.
+    /// Called when a response reaches its process. Returns the process and the channel to deliver
+    /// it on. The caller must unlock the world before sending.
     pub(crate) fn answer(&mut self, number: u64) -> Option<(usize, oneshot::Sender<DatedReply>)> {
         let request = self.requests.get_mut(&number)?;
         let (process, incarnation) = (request.process, request.incarnation);
@@ -377,8 +382,9 @@ impl World {
         if host.incarnation != incarnation || host.state == State::Dead {
             return None;
         }
-        // After a timeout the sender reads the record back, and if that has changed again, it cannot tell
-        // its write from one that has lost the race: see "Unequal latencies" in docs/reference/bounds.md.
+        // A write that timed out doesn't count as won. The sender reads the record back, and if the
+        // record has changed again, it can't tell whether its write lost the race. See "Unequal
+        // latencies" in docs/reference/bounds.md.
         if request.applied && request.route.plain && !sender.is_closed() {
             self.checker.write_won(process, request.operation.key());
         }
@@ -387,7 +393,7 @@ impl World {
     }
 }
 
-/// Whether the round trip may need retries, even without a fault.
+/// Whether the round trip is slow enough that it may cause retries, even without a fault.
 fn is_slow(route: &Route, ttl: Duration) -> bool {
     let there = route.copies.iter().max().copied().unwrap_or_default();
     let back = match route.response {

@@ -1,12 +1,14 @@
-//! Runs one state machine for one input, as the library's `driver` does with tasks and timers.
+//! Runs one state machine on one input. This stands in for the library's `driver`, which does the
+//! same job with tasks and timers.
 //!
-//! A [`Driver`] gives the input to the node's [`RecordMachine`], and then polls it until it has
-//! nothing more to do. The machine's actions become requests for the simulated store, and its
-//! events update the node's acquisitions and guards. Whatever concerns the rest of the world is
-//! returned as a list of outputs.
+//! A [`Driver`] passes the input to the node's [`RecordMachine`], and then polls the machine until
+//! it has nothing left to do. The machine's actions become requests to the simulated store, and its
+//! events update the node's acquisitions and guards. Effects on the rest of the world are returned
+//! as a list of outputs.
 //!
-//! Nothing here changes the world, and a counter takes the place of random numbers. The same node,
-//! input and [`Circumstances`] therefore always give the same result, and the world can cache it.
+//! The driver never modifies the world, and uses a counter in place of random numbers. The same
+//! node, input and [`Circumstances`] therefore always give the same result, which lets the world
+//! cache it.
 
 mod mutants;
 
@@ -43,12 +45,14 @@ use crate::locks::terms::invariant::Invariant;
 use crate::locks::terms::milestone::Milestone;
 use crate::locks::terms::mutant::Mutant;
 
-/// Calls of `poll_action` for one input after which the machine counts as spinning.
+/// A machine counts as spinning if it's still busy after this many `poll_action` calls for one
+/// input.
 const MOST_ACTIONS: usize = 64;
-/// The same for its writes and new ids on one path.
+/// A machine also counts as spinning once it has drawn this many random numbers on one path, for
+/// its writes and new ids.
 const MOST_DRAWN: u64 = 60;
 
-/// All that a transition depends on, beside the node, the input and the guards of the tickets.
+/// Everything that a transition depends on, apart from the node, the input and the ticket guards.
 #[derive(Clone, Copy, Hash)]
 pub(super) struct Circumstances {
     pub(super) at: Address,
@@ -56,7 +60,7 @@ pub(super) struct Circumstances {
     pub(super) tick: u8,
 }
 
-/// One transition.
+/// Computes one transition of a node.
 pub(super) struct Driver<'a> {
     pub(super) config: &'a Config,
     pub(super) circumstances: Circumstances,
@@ -67,7 +71,7 @@ pub(super) struct Driver<'a> {
     pub(super) outputs: Vec<Output>,
 }
 
-/// The process, as its machine sees it.
+/// The environment that a process presents to its state machine.
 struct Process<'a> {
     judge: Judge<'a>,
     guards: &'a [Guard],
@@ -76,15 +80,17 @@ struct Process<'a> {
     counter: Counter,
 }
 
-/// Numbers that never repeat in a world, in place of random ones.
+/// A deterministic stand-in for the random number generator. Its values never repeat within a
+/// world.
 #[derive(Debug)]
 struct Counter {
     process: u8,
     life: u8,
     drawn: AtomicU64,
-    /// An id takes only the lower half of a number.
+    /// Whether to zero the lower half of each number. An acquisition's next id takes only that
+    /// half, so its ids then repeat.
     repeats_ids: bool,
-    /// Whether each jitter is the largest possible. Otherwise it is zero.
+    /// Whether jitter is always at its maximum. Otherwise it's zero.
     pauses: bool,
 }
 
@@ -98,7 +104,8 @@ impl Driver<'_> {
         self.finish_stopping();
         self.check(rests && self.node.drawn < MOST_DRAWN, Invariant::MachineRests);
         if self.node.acquisitions.is_empty() && self.node.guards.is_empty() {
-            // Its time to wake may be that of something which it has just finished.
+            // The wake-up time may belong to work that the machine has just finished, so poll
+            // again.
             self.advance();
         }
         self.mutate_node();
@@ -108,7 +115,8 @@ impl Driver<'_> {
         (self.node, self.outputs)
     }
 
-    /// Starts the next action, if there is one. Returns whether the machine rests.
+    /// Starts the machine's next action, if any. Returns `true` if there was none and no timer is
+    /// due.
     fn advance(&mut self) -> bool {
         let (action, wake, now) = self
             .with_machine(|machine, cx| (machine.poll_action(cx), cx.poll_timeout(), cx.now.boot));
@@ -215,8 +223,10 @@ impl Driver<'_> {
         self.config.lease_config(self.circumstances.at.process, ttl)
     }
 
-    /// Makes a waiter read the record. One that does not poll at the moment, for example while its
-    /// ticket opens, still sees what other tasks of its process read. An update stands for those.
+    /// Makes a waiter read the record.
+    ///
+    /// A waiter that isn't currently polling, for example while its ticket is being created, still
+    /// sees what other tasks in its process read. We simulate such a read with an update.
     fn poll(&mut self) {
         self.node.machine.poll_now(self.judge.now.boot);
         self.advance();
@@ -225,7 +235,7 @@ impl Driver<'_> {
         }
     }
 
-    /// Begins a renewal of this node's ticket with a longer TTL.
+    /// Starts to renew this node's ticket with a longer TTL.
     fn extend_ticket(&mut self, ttl: Duration) {
         let (judge, op) = (self.judge, LeaseOp::Extend(self.config_with(ttl)));
         let guard = self.node.guards.first_mut().filter(|guard| judge.loss(guard).is_none());
@@ -238,7 +248,7 @@ impl Driver<'_> {
         }
     }
 
-    /// Answers the extension that is under way, if there is one. A ticket that is lost stays so.
+    /// Completes the ticket extension in progress, if any. A lost ticket stays lost.
     fn end_extension(&mut self, is_acknowledged: bool) {
         let Some((_, ttl)) = self.node.extension.take() else { return };
         let judge = self.judge;
@@ -253,7 +263,7 @@ impl Driver<'_> {
         self.outputs.push(Output::TicketExtended(is_acknowledged));
     }
 
-    /// Reads this node's ticket, and ends it if it has expired or its owner closes it.
+    /// Reads this node's ticket, and ends it if it has expired or its owner is closing it.
     fn check_ticket(&mut self, purpose: Purpose) {
         let number = self.node.machine.update(Update {
             needs_fresh_read: !self.config.has(Mutant::EndedUnconditionally),
@@ -265,7 +275,8 @@ impl Driver<'_> {
         self.node.checks.push((number, purpose));
     }
 
-    /// Has the next ticket of the query checked, or answers the query if there is none.
+    /// Requests a check of the query's next ticket, or responds to the query if all have been
+    /// checked.
     fn continue_query(&mut self) {
         if let Some((ticket, _)) = self.node.query.iter().find(|(_, state)| state.is_none()) {
             let id = ticket.id;
@@ -294,7 +305,7 @@ impl Driver<'_> {
         }
     }
 
-    /// Ends the guard of a ticket that is being closed, once no write for it is in flight or due.
+    /// Drops the guard of a closing ticket, once no write for the ticket is in flight or due.
     fn finish_stopping(&mut self) {
         if !self.node.is_stopping || self.node.machine.has_unflushed_writes() {
             return;
@@ -348,7 +359,7 @@ impl Driver<'_> {
         self.node.machine.release(guard.number, kind);
     }
 
-    /// Begins an attempt to replace `entry` by its result, as `once/success.rs` does.
+    /// Starts an attempt to replace `entry` with the run's result, as `once/success.rs` does.
     fn record_success(&mut self, entry: HolderId, token: FencingToken, is_retry: bool) {
         let update = Update {
             needs_fresh_read: is_retry,
@@ -361,7 +372,8 @@ impl Driver<'_> {
         self.node.finishing = Some(Finishing { number, entry, token });
     }
 
-    /// Takes the end of such an attempt. One that has failed is repeated, however late that is.
+    /// Handles the reply to `record_success`. A failed attempt is retried, no matter how late it
+    /// is.
     fn on_success_answered(&mut self, finishing: Finishing, reply: Result<Reply>) {
         let Finishing { entry, token, .. } = finishing;
         let Ok(Reply::Updated(snapshot, sent)) = reply else {
@@ -496,12 +508,13 @@ impl Driver<'_> {
 
     fn lose(&mut self, number: OpId, reason: LossReason) {
         self.note(true, Milestone::Lost);
-        // A late renewal may find an old copy of its ticket, and is meant to disown that.
+        // A late renewal may find an old copy of its ticket, and is right to treat that as a clone.
         let may_be_copy = self.config.renews_late && !self.circumstances.at.is_lock();
         self.check(reason != LossReason::Cloned || may_be_copy, Invariant::OwnWritesRecognised);
         let judge = self.judge;
         if let Some(guard) = self.guard(number) {
-            // Broken work may go on until its deadline, even if its ticket is closed before that.
+            // After a break, work may continue until its deadline, even if the ticket is closed
+            // earlier.
             if matches!(reason, LossReason::Broken { .. })
                 && !judge.config.has(Mutant::DeadlineMoved)
                 && let Some(sent) = judge.measured_from(guard)
@@ -544,7 +557,7 @@ impl Driver<'_> {
             TicketStatus::Open(Expiry::AliveUntil(until)) => {
                 TicketState::Open(TicketLiveness { until, renewed_by })
             }
-            // Only a mutant leaves a ticket open that has expired.
+            // Only a mutant leaves an expired ticket open.
             TicketStatus::Open(Expiry::Expired(_)) | TicketStatus::Ended => TicketState::Ended,
             TicketStatus::Closed => TicketState::Closed,
         }
@@ -610,7 +623,7 @@ impl Driver<'_> {
             sent,
             ttl: request.config.ttl,
             ticket: ticket.map(AcquisitionId::of),
-            // A ticket only allows them once a guard under it does.
+            // A ticket allows late renewals only once a guard under it does.
             renews_late: self.config.renews_late && !is_ticket,
             is_new_ticket: is_ticket && !self.config.has(Mutant::NewTicketContinued),
             is_released: false,
@@ -621,8 +634,8 @@ impl Driver<'_> {
         self.node.guards.push(guard);
     }
 
-    /// Reports the acquisitions that the machine has undone. It may stop trying when their lease
-    /// is over.
+    /// Reports the abandoned acquisitions that the machine has cleaned up. Those whose lease has
+    /// run out are left out, because the machine may stop trying at that point.
     fn report_undone(&mut self) {
         if !self.node.is_idle() {
             return;
@@ -658,7 +671,7 @@ impl Environment for Process<'_> {
         let margin = config.store_clock.filter(|_| !config.has(Mutant::NoStoreClockMargin));
         StoreProfile {
             round_trip: Duration::from_millis(1),
-            // A batch of hand-offs then lasts for five seconds, and can span a tick.
+            // This makes a hand-off batch last five seconds, so that it can span a tick.
             write_time: Duration::from_secs(1),
             margin: margin.unwrap_or_default(),
             is_verified: true,
@@ -684,7 +697,8 @@ impl Environment for Process<'_> {
         Some(self.judge.ticket(AcquisitionId::of(ticket))?.sent)
     }
 
-    /// An update records a result, closes our own ticket, ends an expired one, or only reads.
+    /// Depending on its purpose, an update records a result, closes our own ticket, ends an expired
+    /// ticket, or only reads.
     fn apply_update(
         &mut self,
         number: OpId,
@@ -714,11 +728,12 @@ impl Environment for Process<'_> {
 
 impl Randomness for Counter {
     fn bits(&self) -> u128 {
-        // A machine draws fewer than 64 numbers, and a process restarts at most three times.
+        // This fits in a byte: a machine draws fewer than 64 numbers, and a process restarts at
+        // most three times.
         let number = self.life << 6 | (self.drawn.fetch_add(1, Ordering::Relaxed) + 1) as u8;
-        // Any of them may become the id of a ticket, which has to show its process.
+        // Any number may become a ticket's id, so it must identify the process.
         let upper_half = AcquisitionId::ticket(self.process, number).bits();
-        // The id of an entry mixes in its token, and no token of a world reaches these bits.
+        // An entry's id has its token mixed in, but no token in the model reaches these bits.
         let lower_half = u128::from(number) << 40;
         if self.repeats_ids { upper_half } else { upper_half | lower_half }
     }

@@ -1,4 +1,4 @@
-//! Applies the mutants that change what a machine receives or returns.
+//! Applies the mutants that tamper with a state machine's inputs or outputs.
 
 use std::sync::Arc;
 
@@ -20,7 +20,8 @@ use crate::locks::terms::mutant::Mutant;
 use Mutant as M;
 
 impl Driver<'_> {
-    /// The clocks that the machine sees. Stopped ones hide from it that a lease is over.
+    /// Returns the clock reading that the machine sees. Some mutants stop the clocks, so that the
+    /// machine doesn't notice that a lease has expired.
     pub(super) fn time_for_machine(&self) -> ClockReading {
         match (self.config.mutant, self.input) {
             (Some(M::HandedOnAfterLoss), Input::Release(..))
@@ -71,7 +72,8 @@ impl Driver<'_> {
         let has_own_entry =
             record.holders.iter().any(|it| AcquisitionId::of(it.id).process == process);
         match mutant {
-            // No counter is lifted beyond the store's time, and nothing else here needs that bound.
+            // A counter is never lifted beyond the store's time, so lowering this bound disables
+            // the lift. Nothing else here depends on it.
             M::NoLift | M::NoAbandon if has_own_entry == (mutant == M::NoAbandon) => {
                 if let Some(now) = &mut read.now {
                     now.at_most = self.config.store_time(0);
@@ -170,7 +172,8 @@ impl Driver<'_> {
         }
     }
 
-    /// Lets a process drop its machine while that still has something to remove from the record.
+    /// Applies `CleanupNotRetried`: the process drops its machine while the machine still has
+    /// something to remove from the record.
     pub(super) fn mutate_node(&mut self) {
         let is_write = |it: &Output| matches!(it, Output::Send(Operation::Write(..)));
         let drops = self.config.has(M::CleanupNotRetried)
@@ -186,8 +189,8 @@ impl Driver<'_> {
     }
 }
 
-/// Gives each entry that was made from a ticket the id of that ticket. Doing it again restores the
-/// ids that the machine expects.
+/// Gives each entry that was created from a ticket the id of that ticket. This is its own inverse,
+/// so a second call restores the ids that the machine expects.
 fn exchange_ids(record: &mut Record) {
     if record.kind != Kind::Ticket {
         record.holders.iter_mut().for_each(|entry| entry.id = exchange_id(entry.id, entry.token));

@@ -1,5 +1,5 @@
-//! A [`State`] is one point of the search: the time, the nodes, the stored objects and the requests
-//! in flight.
+//! A [`State`] is one point in the search: the current time, the nodes, the stored objects and the
+//! requests in flight.
 
 pub(super) mod node;
 pub(super) mod past;
@@ -19,50 +19,52 @@ use crate::locks::state::store::{Object, Request};
 use crate::locks::state::ticket::{BYSTANDERS, KnownTicket, TicketStage};
 use crate::locks::terms::address::{AcquisitionId, Address, Key};
 
-/// The last of them are the bystanders.
+/// The maximum number of processes. The last process number is reserved for the bystanders.
 pub(crate) const MOST_PROCESSES: usize = 4;
 
 #[derive(Clone, Default, Hash)]
 pub(crate) struct State {
     pub(crate) tick: u8,
-    /// What is left of it.
+    /// The remaining budget.
     pub(crate) budget: Budget,
     pub(crate) processes: [ProcessState; MOST_PROCESSES],
-    /// These five are sorted, so that the order of events leaves no trace.
+    /// This list and the next four are kept sorted, so that they don't depend on the order of
+    /// events.
     pub(crate) nodes: Vec<(Address, Shared<Node>)>,
     pub(crate) objects: Vec<(Key, Object)>,
     pub(crate) requests: Vec<Request>,
     pub(crate) tickets: Vec<(AcquisitionId, KnownTicket)>,
     pub(crate) deletions: Vec<Deletion>,
-    /// The entry that a watchdog is going to free.
+    /// The crashed holder's entry that a watchdog is about to free.
     pub(crate) witnessed: Option<HolderId>,
-    /// The entry whose break has had the first of two writes, with the ticket that it was under.
+    /// Set between the two writes of a break: the entry being broken, and the ticket that it was
+    /// under.
     pub(crate) breaking: Option<(HolderId, AcquisitionId)>,
     pub(crate) past: Past,
 }
 
 #[derive(Clone, Copy, Default, Hash)]
 pub(crate) struct ProcessState {
-    /// The number of its acquisitions so far, and of its restarts.
+    /// The number of acquisitions started so far. `life` counts the restarts.
     pub(crate) acquisitions: u8,
     pub(crate) life: u8,
-    /// Whether a poll could tell it something about the queue, even if the record is the same.
+    /// Whether a poll could reveal a change in the queue, even if the record is unchanged.
     pub(crate) has_news: bool,
-    /// Its requests for the lock's record since its wait has been over, if the world counts them.
+    /// The number of requests for the lock's record since the wait ended, if the world counts them.
     pub(crate) last_requests: u8,
     pub(crate) round: Option<Round>,
 }
 
-/// Sets of members have one bit for each.
+/// One attempt to acquire a quorum lock. Each set of members is a bitmask.
 #[derive(Clone, Copy, Default, Hash)]
 pub(crate) struct Round {
     pub(crate) pre_voted: u8,
-    /// The free members that have had no vote yet.
+    /// The members that are free, but haven't been asked to vote yet.
     pub(crate) open: u8,
     pub(crate) joined: u8,
-    /// The members whose guard came while the lease was overdue (hazard H43).
+    /// The members whose guard arrived while the lease was overdue (hazard H43).
     pub(crate) unwanted: u8,
-    /// The largest token that members have reported, until it is proposed.
+    /// The largest token that any member has reported. Fixed once a token is proposed.
     pub(crate) floor: Option<FencingToken>,
     pub(crate) is_proposed: bool,
     pub(crate) is_won: bool,
@@ -74,7 +76,7 @@ impl Round {
     }
 }
 
-/// A conditional delete that has been sent.
+/// A conditional delete that a pruner has sent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Deletion {
     pub(crate) key: Key,
@@ -98,7 +100,7 @@ impl State {
         self.node(at).map_or(&[], |node| &node.guards)
     }
 
-    /// A fingerprint of all that a `Judge` can learn about the tickets of a process.
+    /// Returns a fingerprint of everything that a `Judge` can learn about the tickets of `process`.
     pub(crate) fn tickets_of(&self, process: u8) -> u64 {
         let own = self.nodes.iter().filter(|(at, _)| at.process == process && !at.is_lock());
         let mut sum = 0;
@@ -111,13 +113,13 @@ impl State {
         sum
     }
 
-    /// Lets all waiters poll, although the record has not changed. That is how they notice that a
-    /// ticket has gone, or that the queue has stood still for too long.
+    /// Lets every waiter poll even though the record hasn't changed. This is how waiters notice
+    /// that a ticket has gone, or that the queue has been stalled for too long.
     pub(crate) fn allow_polls(&mut self) {
         self.processes.iter_mut().take(MOST_PROCESSES - 1).for_each(|it| it.has_news = true);
     }
 
-    /// Whether an acquisition of this process waits.
+    /// Returns whether `process` has a waiting acquisition.
     pub(crate) fn waits(&self, process: u8) -> bool {
         self.node(Address::lock(process)).is_some_and(|node| !node.acquisitions.is_empty())
     }
@@ -130,7 +132,7 @@ impl State {
         self.object(key).map(|object| &*object.body.record)
     }
 
-    /// Whether the store has this ticket, and nobody has ended it.
+    /// Returns whether `ticket` exists in the store and hasn't been ended.
     pub(crate) fn is_open(&self, ticket: AcquisitionId) -> bool {
         self.record(Key::Ticket(ticket)).is_some_and(|record| !record.holders.is_empty())
     }
@@ -149,24 +151,24 @@ impl State {
         self.tickets.iter_mut().find(|(other, _)| *other == id).map(|(_, ticket)| ticket)
     }
 
-    /// The tickets that are in the folder.
+    /// Returns the tickets that exist in the queue's folder.
     pub(crate) fn stored_tickets(&self) -> impl Iterator<Item = AcquisitionId> {
         let ids = self.tickets.iter().map(|(id, _)| *id);
         ids.filter(|id| self.object(Key::Ticket(*id)).is_some())
     }
 
-    /// The processes whose priority tickets are in use.
+    /// Returns the processes that have a priority ticket in use.
     pub(crate) fn priorities(&self) -> impl Iterator<Item = u8> {
         let open = self.tickets.iter().filter(|(_, known)| known.stage == TicketStage::Open);
         open.filter(|(_, known)| known.ticket.has_priority()).map(|(id, _)| id.process)
     }
 
-    /// How many bystanders still work.
+    /// Returns the number of bystanders that still hold the lock.
     pub(crate) fn bystanders(&self) -> u32 {
         if self.object(Key::Ticket(BYSTANDERS)).is_some() { MAX_OWN_LEASES as u32 } else { 0 }
     }
 
-    /// Notes that a ticket has been ended or deleted.
+    /// Called when a ticket has been ended or deleted.
     pub(crate) fn on_ticket_ended(&mut self, id: AcquisitionId) {
         if let Some(ticket) = self.ticket_mut(id) {
             ticket.has_ended = true;
@@ -174,7 +176,8 @@ impl State {
         }
     }
 
-    /// Forgets the tickets that are gone and cannot come back, with the machines that knew them.
+    /// Drops the tickets that are gone and can't reappear, along with the machines for those
+    /// tickets.
     pub(crate) fn forget_tickets(&mut self) {
         for index in (0..self.tickets.len()).rev() {
             let (id, known) = &self.tickets[index];
@@ -191,7 +194,7 @@ impl State {
     }
 }
 
-/// Sets a value in a sorted list.
+/// Inserts or replaces the value for `key` in a sorted list.
 pub(crate) fn set<K: Ord, V>(list: &mut Vec<(K, V)>, key: K, value: V) {
     match list.binary_search_by(|(other, _)| other.cmp(&key)) {
         Ok(index) => list[index].1 = value,

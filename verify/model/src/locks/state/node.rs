@@ -1,8 +1,9 @@
-//! A node: the state machine of one record in one process, with its acquisitions and guards.
+//! A *node* is the state machine for one record in one process, together with its acquisitions and
+//! guards.
 //!
 //! A node changes only when the driver gives it an [`Input`], such as a new acquisition, a timer or
-//! the store's answer. The result is a new node and a list of [`Output`]s, such as requests to
-//! send.
+//! a response from the store. The result is a new node and a list of [`Output`]s, such as requests
+//! to send.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -26,25 +27,26 @@ use crate::locks::terms::milestone::Milestone;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Node {
     pub(crate) machine: RecordMachine,
-    /// How many random numbers it has drawn.
+    /// The number of random values that the machine has drawn.
     pub(crate) drawn: u64,
     pub(crate) wake: Option<BootTime>,
     pub(crate) is_reading: bool,
     pub(crate) acquisitions: Vec<(OpId, AcquisitionId, Role)>,
     pub(crate) guards: Vec<Guard>,
     pub(crate) finishing: Option<Finishing>,
-    /// Acquisitions that ended without a guard, until the machine has undone them. Each has the
-    /// time of its end.
+    /// Acquisitions that ended without a guard, each with the time at which it ended. They stay
+    /// here until the machine has cleaned up after them.
     pub(crate) abandoned: Vec<(AcquisitionId, BootTime)>,
-    /// For the lock: the tickets that its machine has asked about, with the answers so far.
+    /// Lock nodes only: the tickets that the machine has asked about, with the results so far.
     pub(crate) query: Vec<(Ticket, Option<TicketState>)>,
-    /// For the lock: the tickets in the last listing. Only a mutant keeps them.
+    /// Lock nodes only: the tickets in the last listing. Only the `ListingIsProof` mutant sets
+    /// this.
     pub(crate) listed: Option<Vec<HolderId>>,
-    /// For a ticket: the checks that are under way.
+    /// Ticket nodes only: the checks in progress.
     pub(crate) checks: Vec<(OpId, Purpose)>,
-    /// For a ticket: the extension that is under way, with the TTL that it asks for.
+    /// Ticket nodes only: the extension in progress, with the TTL that it requests.
     pub(crate) extension: Option<(OpId, Duration)>,
-    /// For a ticket: set while its owner waits for its writes to end.
+    /// Ticket nodes only: set while the owner waits for the ticket's writes to finish.
     pub(crate) is_stopping: bool,
 }
 
@@ -55,22 +57,23 @@ pub(crate) struct Guard {
     pub(crate) token: FencingToken,
     pub(crate) mode: Mode,
     pub(crate) sent: ClockReading,
-    /// That of a ticket is short until the store has acknowledged its extension.
+    /// For a ticket, this is the short TTL until the store has acknowledged an extension.
     pub(crate) ttl: Duration,
-    /// The ticket whose renewals count for it.
+    /// The ticket whose renewals keep this guard valid.
     pub(crate) ticket: Option<AcquisitionId>,
-    /// Whether a renewal after its deadline continues it.
+    /// Whether a renewal after the deadline can still extend the lease.
     pub(crate) renews_late: bool,
-    /// Whether it is a ticket that has never been renewed, and so cannot be renewed late.
+    /// Whether this is a ticket that has never been renewed, and therefore can't be renewed late.
     pub(crate) is_new_ticket: bool,
     pub(crate) is_released: bool,
     /// The loss that the machine has reported.
     pub(crate) loss: Option<LossReason>,
-    /// For a ticket: the broken entry under it, and the last renewal that counts for that entry.
+    /// Ticket guards only: the broken entry under the ticket, and the last renewal that counts for
+    /// that entry.
     pub(crate) broken: Option<(HolderId, ClockReading)>,
 }
 
-/// An attempt to replace the entry of a run by its result.
+/// An attempt to replace a run's entry with its result.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Finishing {
     pub(crate) number: OpId,
@@ -78,22 +81,22 @@ pub(crate) struct Finishing {
     pub(crate) token: FencingToken,
 }
 
-/// Why a process checks a ticket.
+/// The reason why a process checks a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// The machine of the lock has asked.
+    /// The lock's machine asked about the ticket.
     Query,
-    /// It is to be deleted if it is dead.
+    /// The ticket will be deleted if it's dead.
     Removal,
-    /// Its owner could not delete it, and ends it by a write instead.
+    /// The ticket's owner couldn't delete it, and is ending it with a write instead.
     Closing,
 }
 
-/// An input for a machine. Acquisitions and guards are named by their index in the node.
+/// An input to a node's machine. Acquisitions and guards are identified by their index in the node.
 #[derive(Clone, Hash)]
 pub(crate) enum Input {
     Acquire(AcquisitionId, Shared<Role>),
-    /// A process creates its ticket with this TTL, or extends it to this one.
+    /// Create our ticket with this TTL. `ExtendTicket` later raises the TTL.
     OpenTicket(Duration),
     ExtendTicket(Duration),
     Cancel(u8),
@@ -101,19 +104,20 @@ pub(crate) enum Input {
     Release(u8, Ending),
     Poll,
     Wake,
-    /// The process wants to know whether this ticket of another one is alive.
+    /// Check whether another process's ticket is alive.
     CheckTicket,
-    /// The same, before it deletes the ticket.
+    /// Like `CheckTicket`, but in preparation for deleting the ticket.
     CheckForRemoval,
-    /// The owner of a ticket could not delete it.
+    /// End our ticket with a write, because deleting it failed.
     CloseByWrite,
-    /// What the check of the next ticket in [`Node::query`] has shown.
+    /// The result of checking the next ticket in [`Node::query`].
     Verdict(Shared<Result<TicketState>>),
-    /// The owner of a ticket closes it.
+    /// Stop renewing our ticket, because we're closing it.
     StopRenewals,
-    /// A guard under this ticket allows late renewals, and so the ticket does too.
+    /// Allow late renewals of this ticket, because a guard under it allows them.
     AllowLateRenewals,
-    /// The object, the tick at which the store read it, and whether the machine has this version.
+    /// A read response: the object, the tick at which the store read it, and whether the machine
+    /// already has this version.
     Read(Option<Object>, u8, bool),
     ReadFailed,
     Applied(u64),
@@ -123,12 +127,12 @@ pub(crate) enum Input {
     Response(Shared<Response>),
 }
 
-/// What a node asks of its world, or reports to it.
+/// A request or report from a node to its world.
 pub(crate) enum Output {
     Send(Operation),
     Query(Query),
     CheckTicket(AcquisitionId),
-    /// What the check of a ticket has shown.
+    /// The result of checking a ticket.
     Verdict(Purpose, Shared<Result<TicketState>>),
     OpenTicket(Shared<Ticket>),
     CloseTicket {
@@ -136,14 +140,14 @@ pub(crate) enum Output {
         deletes: bool,
     },
     RemoveTicket(AcquisitionId),
-    /// Whether [`Input::ExtendTicket`] has succeeded.
+    /// Whether [`Input::ExtendTicket`] succeeded.
     TicketExtended(bool),
-    /// The answer to [`Input::StopRenewals`].
+    /// The reply to [`Input::StopRenewals`].
     RenewalsStopped,
     Granted(Box<Guard>),
-    /// The creation of a ticket has failed.
+    /// The ticket couldn't be created.
     NotOpened,
-    /// The tokens of a member are not larger than this one. It may be free.
+    /// A member's pre-vote result: an upper bound on its tokens, and whether it's free.
     PreVoted(FencingToken, bool),
     Note(Note),
     /// A caller has learned that the run with this token has a result.
@@ -152,16 +156,16 @@ pub(crate) enum Output {
     Broke(Invariant),
 }
 
-/// A node after an input, with its outputs.
+/// The node that results from an input, and the outputs that it produced.
 pub(crate) type Transition = (Shared<Node>, Rc<[Output]>);
 
 impl Node {
-    /// The acquisitions that wait, and the guards in use.
+    /// Returns the number of waiting acquisitions plus unreleased guards.
     pub(crate) fn tasks(&self) -> usize {
         self.acquisitions.len() + self.guards.iter().filter(|guard| !guard.is_released).count()
     }
 
-    /// Whether it does nothing more without a new acquisition.
+    /// Returns whether the node has nothing more to do until its next acquisition.
     pub(crate) fn is_idle(&self) -> bool {
         self.acquisitions.is_empty()
             && self.guards.is_empty()

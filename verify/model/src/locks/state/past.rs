@@ -1,6 +1,6 @@
-//! The facts that an invariant needs and that the records no longer show.
+//! History that the invariants need, but that the records no longer show.
 //!
-//! A [`Past`] also keeps the first invariant that was broken, where the search finds it.
+//! A [`Past`] also stores the first violated invariant, for the search to pick up.
 
 use proto::types::holder::HolderId;
 use proto::types::token::FencingToken;
@@ -8,18 +8,19 @@ use proto::types::token::FencingToken;
 use crate::locks::terms::address::AcquisitionId;
 use crate::locks::terms::invariant::Invariant;
 
-/// A fact about the past that an invariant needs.
+/// One fact about the past that an invariant needs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Note {
     Left(HolderId),
-    /// An operator has removed the entry, and its holder may not know.
+    /// An operator removed this entry, possibly without its holder knowing.
     Overridden(HolderId),
-    /// The machine has finished with an acquisition that ended without a guard.
+    /// The machine has finished cleaning up after an acquisition that ended without a guard.
     Undone(AcquisitionId),
-    /// This process may have stopped waiting for a listing, because time has passed meanwhile.
+    /// Time passed while this process's listing was in flight, so it may have stopped waiting for
+    /// the listing.
     ListingMissed(u8),
-    /// The run with this token has had its result in the record, or has reported that it never
-    /// will.
+    /// The result of the run with this token has been in the record. `Refused` means that the run
+    /// has reported that its result never will be.
     Recorded(FencingToken),
     Refused(FencingToken),
 }
@@ -27,7 +28,8 @@ pub(crate) enum Note {
 #[derive(Clone, Default, Hash)]
 pub(crate) struct Past {
     pub(crate) notes: Vec<Note>,
-    /// The largest token of an exclusive guard, and the largest counter of the lock's record.
+    /// The largest token granted to an exclusive guard. `counter` is the largest counter that the
+    /// lock's record has had.
     pub(crate) granted: Option<FencingToken>,
     pub(crate) counter: Option<FencingToken>,
     pub(crate) broken: Option<Invariant>,

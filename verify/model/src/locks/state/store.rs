@@ -1,4 +1,4 @@
-//! The objects on the store, and the requests on their way to it.
+//! The objects in the simulated store, and the requests in flight to it.
 
 use std::sync::Arc;
 
@@ -16,9 +16,9 @@ use crate::locks::terms::mutant::Mutant;
 #[derive(Debug)]
 pub(crate) struct Body {
     pub(crate) record: Arc<Record>,
-    /// A digest, as the ETags of S3 are.
+    /// A digest of the record, like an S3 ETag.
     pub(crate) version: u64,
-    /// The acquisitions of its holders, and the tickets that these are under.
+    /// Each holder's acquisition. `tickets` has the ticket that each holder is under, if any.
     pub(crate) acquisitions: Vec<AcquisitionId>,
     pub(crate) tickets: Vec<Option<AcquisitionId>>,
 }
@@ -26,7 +26,7 @@ pub(crate) struct Body {
 #[derive(Clone, Hash)]
 pub(crate) struct Object {
     pub(crate) body: Shared<Body>,
-    /// The tick of its write, in worlds with the store-clock rule.
+    /// The tick at which the object was written. Only tracked in worlds with the store-clock rule.
     pub(crate) written: u8,
 }
 
@@ -39,31 +39,33 @@ pub(crate) struct Request {
 
 #[derive(Clone, Hash)]
 pub(crate) enum Operation {
-    /// With the version that the sender knows.
+    /// Reads a record, passing the version that the sender already has.
     Read(Option<u64>),
-    /// With the version that it expects.
+    /// Writes a record if it still has the expected version.
     Write(Option<u64>, Shared<Body>),
-    /// Lists the tickets of the lock, from this time on.
+    /// Lists the lock's tickets, starting at this time.
     List(Option<WallTime>),
-    /// The owner of a ticket deletes it.
+    /// Deletes the sender's own ticket.
     DeleteOwn,
-    /// A process deletes a ticket that it has found dead.
+    /// Deletes a ticket that the sender has found to be dead.
     DeleteDead,
 }
 
 #[derive(Clone, Hash)]
 pub(crate) enum Stage {
-    /// Only late writes arrive before its fate is chosen.
+    /// The request has just been sent. Until the search chooses its fate, the only other thing that
+    /// can happen is the arrival of an orphaned write.
     Sent,
-    /// It is on its way. A read has the tick since which it has been.
+    /// The request is in flight. The `TimerFromSend` mutant stores the tick at which a read was
+    /// sent, and the value is otherwise zero.
     Delayed(u8),
-    /// The store has read this object at this tick. The answer is on its way.
+    /// The store read this object at this tick, and the response is in flight.
     Served(Option<Object>, u8),
-    /// The store has made this listing. The answer is on its way.
+    /// The store produced this listing, and the response is in flight.
     Listed(Shared<Response>),
-    /// The store has applied the write. The sender does not know yet.
+    /// The store has applied the write, but the sender doesn't know yet.
     Applied,
-    /// The write is on its way, and its sender no longer waits.
+    /// The write is still in flight, but its sender has stopped waiting for it.
     Orphaned,
 }
 

@@ -1,28 +1,29 @@
-//! What a state knows of a ticket.
+//! The model's bookkeeping for each ticket.
 
 use proto::record::Ticket;
 
 use crate::locks::shared::Shared;
 use crate::locks::terms::address::AcquisitionId;
 
-/// The ticket that all bystanders share. They are holders without a machine, which only serve to
-/// make the record crowded.
+/// The ticket that all bystanders share. Bystanders are holders without a state machine, which
+/// exist only to make the record crowded.
 pub(crate) const BYSTANDERS: AcquisitionId = AcquisitionId::ticket(3, 0);
 
-/// What the world knows of one ticket, until nothing is left of it.
+/// What the world knows about one ticket. Kept until no trace of the ticket remains.
 #[derive(Clone, Hash)]
 pub(crate) struct KnownTicket {
     pub(crate) ticket: Shared<Ticket>,
     pub(crate) stage: TicketStage,
-    /// The tickets with an earlier place that were open before this one existed. A listing that
-    /// shows this one cannot have been too early for them.
+    /// The tickets ahead of this one that were already open before it existed. Any listing that
+    /// shows this ticket was made late enough to show those too.
     pub(crate) behind: Vec<AcquisitionId>,
     pub(crate) was_admitted: bool,
-    /// The acquisitions of others while it has waited in the folder, if the world counts them.
+    /// How many other acquisitions have overtaken this ticket while it waited in the queue, if the
+    /// world counts them.
     pub(crate) passes: u8,
-    /// Whether its creation arrived when its owner no longer waited for that.
+    /// Whether the ticket's creation was applied after its owner had stopped waiting for it.
     pub(crate) is_late: bool,
-    /// Whether it has ever been ended or deleted. A late write may have brought it back since.
+    /// Whether the ticket has ever been ended or deleted. A late write may have revived it since.
     pub(crate) has_ended: bool,
 }
 
@@ -40,18 +41,18 @@ impl KnownTicket {
     }
 }
 
-/// How far its owner has come with a ticket.
+/// Where a ticket is in its life cycle, from its owner's point of view.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum TicketStage {
-    /// Its creation began at this tick.
+    /// The owner began to create the ticket at this tick.
     Opening(u8),
     Open,
-    /// Its owner has been told not to use it.
+    /// The owner has been told not to use the ticket.
     Failed,
-    /// Its owner waits for its renewals to stop, and then for its deletion.
+    /// The owner is waiting for renewals to stop, and then for the ticket to be deleted.
     Closing {
         deletes: bool,
     },
-    /// Its owner has finished with it, or has crashed.
+    /// The owner has finished with the ticket, or has crashed.
     Closed,
 }

@@ -1,48 +1,53 @@
-//! The steps of the search.
+//! The steps that the search can take.
 //!
-//! The `Action` of the library's machine is another type, which names a request to send.
+//! This `Action` is unrelated to the state machine's type of the same name, which describes a
+//! request to send.
 
 use crate::locks::terms::address::{AcquisitionId, Address};
 
-/// The first number is that of a process. The second one is the index of its acquisition or guard.
+/// One step of the search. Unless noted otherwise, the first number identifies a process, and the
+/// second is the index of one of its acquisitions or guards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     Acquire(u8),
-    /// Only in an opening: the same, but the creation of its ticket is applied without an answer.
+    /// Like `Acquire`, but the ticket's creation is applied without a response. Only used in
+    /// `Config::opening`.
     AcquireUnheard(u8),
-    /// Only in an opening: its first write of the lock fails, so that it takes a ticket, and its
-    /// second stays on its way.
+    /// Like `Acquire`, but the first write to the lock fails, so the process takes a ticket. The
+    /// second write stays in flight. Only used in `Config::opening`.
     AcquireRefused(u8),
-    /// Only in an opening: a holder renews and loses race after race. Then a write stays on its way.
+    /// A holder's renewal loses a series of races, and its next write stays in flight. Only used in
+    /// `Config::opening`.
     RenewOutrun(u8),
-    /// Only in an opening: a holder releases, and the answer to its listing stays on its way.
+    /// A holder releases, and the response to its listing stays in flight. Only used in
+    /// `Config::opening`.
     ReleaseSlowly(u8),
     Cancel(u8, u8),
     Submit(u8, u8, u8),
     Exit(u8, u8, Ending),
-    /// A waiter reads the record, because that or the queue has changed.
+    /// A waiter reads the record, because the record or the queue has changed.
     Poll(u8),
-    /// A timer runs a machine. Until then, its process is paused.
+    /// A machine's timer fires. Delaying this step models a frozen process.
     Wake(Address),
-    /// A process restarts without its memory.
+    /// A process restarts, losing everything in its memory.
     Crash(u8),
-    /// With the index of the request.
+    /// The request at this index meets the given fate.
     Request(Address, u8, Fate),
     Quorum(u8, QuorumAction),
     /// A watchdog frees the lease of its crashed holder.
     Expire,
-    /// An operator removes the holder's entry.
+    /// An operator removes the holder's entry immediately.
     Break,
-    /// An operator makes the next write of a break that waits.
+    /// An operator makes the next write of a break that waits for the holder to stop.
     Mark,
     Delete,
-    /// A pruner reads the record at this member, and may send a conditional delete.
+    /// A pruner reads the record at this quorum member, and may send a conditional delete.
     Prune(u8),
-    /// With the index of such a delete.
+    /// The pruner's delete at this index reaches the store.
     DeleteArrives(u8),
-    /// The record forgets its history.
+    /// The record loses its history.
     Forget,
-    /// The bystanders release, by deleting their ticket.
+    /// The bystanders release the lock by deleting their ticket.
     Disperse,
     Tick,
 }
@@ -58,40 +63,41 @@ pub(crate) enum Ending {
 /// What happens next to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// It reaches the store, if it has not yet, and the answer arrives.
+    /// The request reaches the store, if it hasn't already, and the response arrives.
     Complete,
     Delay,
-    /// The store reads now, and the answer comes later.
+    /// The store performs the read now, but the response arrives later.
     Serve,
-    /// The write is applied, and the answer is late, lost or wrong.
+    /// The write is applied, but the response is late, lost or wrong.
     ApplyUnheard,
-    /// The write is applied, and a duplicate of it stays on its way.
+    /// The write is applied, and a duplicate stays in flight.
     ApplyTwice,
-    /// A creation is refused, and a duplicate of it stays on its way.
+    /// A creation is refused, and a duplicate stays in flight.
     RefuseFirst,
-    /// A stranger writes the record just before this write arrives.
+    /// An outside process writes the record just before this write arrives.
     LoseRace,
-    /// The sender reads its write back. If that shows no change, the write may still be applied.
+    /// The sender reads the record back. If the record is unchanged, the write may still be
+    /// applied.
     ReadBack,
-    /// The sender gets no answer, and cannot read its write back.
+    /// The sender gets no response, and can't read the record back either.
     TimeOut,
-    /// It certainly has no effect.
+    /// The request fails, and definitely has no effect.
     Fail,
-    /// The deletion of an own ticket has no effect, but writes may still succeed.
+    /// The owner's attempt to delete its ticket has no effect, but writes may still succeed.
     RefuseDeletion,
-    /// The listing misses this ticket.
+    /// The listing omits this ticket.
     Omit(AcquisitionId),
     /// The listing shows this ticket as expired.
     Backdate(AcquisitionId),
 }
 
-/// The numbers are those of members.
+/// A step of a quorum acquisition. The number identifies a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QuorumAction {
-    /// The first pre-vote begins a round.
+    /// Checks whether the member is free. The first pre-vote starts a round.
     PreVote(u8),
     Vote(u8),
     Join(u8),
-    /// The contender gives up its round, or releases the lock.
+    /// The contender abandons its round, or releases the lock.
     End,
 }

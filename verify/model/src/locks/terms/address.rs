@@ -1,30 +1,30 @@
-//! The names of records, of acquisitions, and of the machine that a process has for a record.
+//! Identifiers for records, acquisitions and state machines.
 
 use std::fmt;
 
 use proto::types::holder::HolderId;
 
-/// A record: the lock at one store, or a ticket.
+/// Identifies a record: either the lock at one store, or a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Key {
     Lock(u8),
     Ticket(AcquisitionId),
 }
 
-/// The machine of one record in one process.
+/// Identifies the state machine for one record in one process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Address {
     pub(crate) process: u8,
     pub(crate) key: Key,
 }
 
-/// An acquisition or a ticket. All of its ids begin with these numbers, and so do those of the
-/// entries that are made from a ticket.
+/// Identifies an acquisition or a ticket. Each of its `HolderId`s begins with these numbers, as
+/// does the id of every entry created from the ticket.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct AcquisitionId {
     pub(crate) process: u8,
     pub(crate) serial: u8,
-    /// Distinguishes the votes and joins of a round, or the tickets of a process.
+    /// Distinguishes the votes and joins within a quorum round, or the tickets of one process.
     pub(crate) part: u8,
 }
 
@@ -50,7 +50,7 @@ impl Address {
         Self { process, key: Key::Lock(member) }
     }
 
-    /// The machine that opens and renews a ticket.
+    /// Returns the address of the machine that opens and renews `ticket`.
     pub(crate) const fn owner_of(ticket: AcquisitionId) -> Self {
         Self { process: ticket.process, key: Key::Ticket(ticket) }
     }
@@ -77,7 +77,7 @@ impl fmt::Debug for AcquisitionId {
 }
 
 impl AcquisitionId {
-    /// The serial number that stands for the tickets of a process.
+    /// The value of `serial` that marks an id as a ticket's.
     const TICKET: u8 = u8::MAX;
 
     pub(crate) const fn ticket(process: u8, number: u8) -> Self {
@@ -99,7 +99,7 @@ impl AcquisitionId {
         HolderId::from_random(self.bits())
     }
 
-    /// The bits with which its ids begin. All others are zero.
+    /// Returns the leading bits that all of this acquisition's ids share, padded with zeros.
     pub(crate) fn bits(self) -> u128 {
         u128::from(u32::from_be_bytes([self.process, self.serial, self.part, 0])) << 96
     }

@@ -1,7 +1,7 @@
-//! What must hold after every write and in every state.
+//! The invariants that are checked after every write and in every state.
 
 described! {
-    /// A property that always holds.
+    /// A property that must always hold.
     Invariant {
         HolderIsAlone: "an exclusive holder is alone",
         PermitsWithinLimit: "held permits stay within the limit",

@@ -1,12 +1,13 @@
-//! Milestones: interesting events, such as a takeover or a late write, that must occur sometimes.
+//! Milestones are interesting events, such as a takeover or a late write, that must occur on at
+//! least one path.
 //!
-//! An invariant proves nothing about a case that never arises. So the search records which
+//! An invariant holds vacuously for a case that never arises. The search therefore records which
 //! milestones it has reached on any path, and each world names one that it must reach.
 
 use proto::protocol::expiry::ExpiryRule;
 
 described! {
-    /// A property that sometimes holds.
+    /// A property that must hold on some path.
     Milestone {
         Acquired: "acquired",
         Released: "released",
@@ -110,7 +111,7 @@ described! {
     }
 }
 
-/// The events of one world, one bit for each.
+/// The set of milestones reached in one world, as a bitmask.
 #[derive(Default)]
 pub(crate) struct Milestones(u128);
 

@@ -1,6 +1,7 @@
-//! The words in which the rest of the model speaks. They are plain values, and know no state.
+//! The basic types that the rest of the model shares. They are plain values that don't depend on
+//! the search state.
 
-/// An enum whose variants have a description.
+/// Defines an enum in which each variant has a description.
 macro_rules! described {
     ($(#[$said:meta])* $name:ident { $($variant:ident: $text:literal,)* }) => {
         $(#[$said])*
@@ -8,7 +9,7 @@ macro_rules! described {
         pub(crate) enum $name { $($variant,)* }
 
         impl $name {
-            /// In the order of the variants.
+            /// The descriptions, in variant order.
             pub(crate) const TEXTS: &[&str] = &[$($text,)*];
 
             pub(crate) fn text(self) -> &'static str {

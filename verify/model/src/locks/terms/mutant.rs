@@ -1,20 +1,20 @@
-//! Mutants: deliberate mistakes, each of which must break an invariant. They test the model itself.
+//! Mutants are deliberate bugs that test the model itself. Each one must violate an invariant.
 //!
-//! The state machine that ships has no switches for mistakes. A mutant therefore changes what the
-//! machine receives or returns, so that the process behaves as if it had made the mistake. For
-//! example, it shortens the TTL in a record that a contender reads, which has the effect of a
-//! missing margin.
+//! The production state machine has no switches for injecting bugs. Instead, a mutant tampers with
+//! the machine's inputs or outputs, so that the process behaves as if it had the bug. For example,
+//! shortening the TTL in a record that a contender reads has the same effect as omitting the
+//! contender's safety margin.
 
-/// A mistake that others have made, or that is easy to make.
+/// A mistake that other implementations have made, or that is easy to make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mutant {
-    /// A process believes every refusal of a write.
+    /// A process believes every refusal of a write, instead of reading the record back.
     NoReadBack,
-    /// A lease is measured from the answer to its write.
+    /// A lease is measured from the response to its write.
     DeadlineFromResponse,
-    /// A contender waits only for the TTL.
+    /// A contender waits only for the TTL, with no margin.
     NoContenderMargin,
-    /// A holder trusts its lease for the whole TTL.
+    /// A holder trusts its lease for the whole TTL, with no margin.
     NoHolderMargin,
     /// All writes of an acquisition have the same nonce.
     NonceReused,
@@ -24,21 +24,21 @@ pub(crate) enum Mutant {
     RenewalRecreates,
     /// A contender's timer starts when it sends the read.
     TimerFromSend,
-    /// A renewal does not restart a contender's timer.
+    /// A renewal doesn't restart a contender's timer.
     TimerNotReset,
     /// A holder trusts its lease until the store acknowledges the release.
     TrustedUntilAcknowledged,
     /// A new record starts from token 1.
     TokenReset,
-    /// A pruner deletes whatever version the record has by then.
+    /// A pruner deletes the record unconditionally, whatever its version is by then.
     PlainDelete,
-    /// A pruner does not compare the counter with the store's time.
+    /// A pruner doesn't compare the counter with the store's time.
     CounterNotTested,
-    /// Those who find the late creation of another process keep its counter.
+    /// A process that finds another process's late creation doesn't lift its counter.
     NoLift,
-    /// An acquisition uses its entry in a late creation.
+    /// An acquisition uses its entry in a late creation, instead of starting over.
     NoAbandon,
-    /// A creator relies on its record without a read, however late the answer is.
+    /// A creator relies on its new record without reading it back, however late the response is.
     NoSecondRead,
     /// Equal contents have equal ETags.
     ETagReused,
@@ -48,19 +48,19 @@ pub(crate) enum Mutant {
     NoStoreClockMargin,
     /// A process abandons an acquisition and ignores its ambiguous write.
     AmbiguousWriteIgnored,
-    /// A late answer to a renewal revives a lost lease.
+    /// A late response to a renewal revives a lost lease.
     LateAnswerRevives,
     /// An overdue holder continues because a read shows its entry.
     ReadRevives,
-    /// A renewal without an answer extends the lease.
+    /// A renewal extends the lease even though it got no response.
     ExtendedWithoutAnswer,
     /// A contender forgets the time of its first write when the store refuses a later one.
     FirstWriteForgotten,
-    /// An acquisition keeps its id although its entry may have been in the record and removed.
+    /// An acquisition keeps its id, even though its entry may have been written and then removed.
     IdKept,
-    /// A run records its result although another run holds the record.
+    /// A run records its result even though another run holds the record.
     ResultOfAnotherRun,
-    /// A run repeats work whose result is in the record.
+    /// A run repeats work whose result is already in the record.
     ResultIgnored,
     /// A result expires by the store's clock without a margin.
     NoRetentionMargin,
@@ -70,7 +70,7 @@ pub(crate) enum Mutant {
     TokensNotReserved,
     /// A hand-off treats a lost lease as held.
     HandedOnAfterLoss,
-    /// A lease is measured from its hand-off.
+    /// A lease is measured from the time of its hand-off.
     LeaseRestartedByHandoff,
     /// A contender takes over from an expired ticket without ending it.
     TicketNotEnded,
@@ -78,7 +78,7 @@ pub(crate) enum Mutant {
     EndedUnconditionally,
     /// A renewal re-creates an ended ticket.
     RenewalRevives,
-    /// A new holder does not check its ticket, and its lease is measured from its entry.
+    /// A new holder doesn't check its ticket, and measures its lease from its entry.
     EnteredUnverified,
     /// A ticket has no lease, and stays valid after it has been ended.
     TicketWithoutLease,
@@ -90,47 +90,48 @@ pub(crate) enum Mutant {
     OnePermitEach,
     /// A waiter that gives up leaves its ticket in the queue.
     TicketLeft,
-    /// A process stops trying to remove its entry after a write has failed or got no answer.
+    /// A process stops trying to remove its entry after a write fails or gets no response.
     CleanupNotRetried,
     /// An admitted waiter measures its lease from the read that showed the entry.
     MeasuredFromRead,
-    /// An admitted waiter counts a renewal of its ticket that came after it read its entry.
+    /// An admitted waiter counts a ticket renewal that came after it read its entry.
     LaterRenewalCounts,
-    /// A ticket is used although its creation has taken half of its TTL or more.
+    /// A ticket is used even though creating it took half of its TTL or more.
     SlowCreationUsed,
-    /// The owner of a ticket goes by its long TTL as soon as it has asked for that.
+    /// A ticket's owner relies on the long TTL as soon as it has requested the extension.
     ExtensionBelieved,
-    /// A late renewal continues a ticket that has never been renewed.
+    /// A late renewal extends a ticket that has never been renewed before.
     NewTicketContinued,
-    /// A ticket that a listing shows as expired is deleted without being read and ended.
+    /// A ticket that a listing shows as expired is deleted without first being read and ended.
     DeletedUnread,
-    /// An ended shared ticket is deleted although a late renewal would create it again.
+    /// An ended shared ticket is deleted, even though a late renewal would re-create it.
     RemovedWhereUpdatesCreate,
-    /// A holder deletes its ticket when its lease is broken, although it may still be working.
+    /// A holder deletes its ticket when its lease is broken, even though it may still be working.
     LostTicketDeleted,
-    /// A ticket that the last listing did not show counts as deleted, without a read.
+    /// A ticket that is missing from the last listing counts as deleted, without a read to confirm
+    /// it.
     ListingIsProof,
-    /// An entry has the id of its ticket, whatever its token.
+    /// An entry reuses its ticket's id, regardless of its token.
     TicketsOwnId,
-    /// A contender takes no notice of the acquisitions that have not listed the queue.
+    /// A contender ignores the count of acquisitions that haven't listed the queue.
     UnlistedTurnsIgnored,
-    /// A contender takes no notice of priority tickets.
+    /// A contender ignores priority tickets.
     PriorityIgnored,
-    /// The break removes the entry.
+    /// A break removes the entry instead of waiting for its holder.
     FreedAtOnce,
-    /// The operator marks the entry before it tells the ticket.
+    /// The operator marks the entry as broken before writing the break to its ticket.
     MarkedFirst,
-    /// Renewals of the ticket move the deadline of a broken entry.
+    /// Ticket renewals keep extending the deadline of a broken entry.
     DeadlineMoved,
-    /// A contender proposes a token after it has read only one member.
+    /// A contender proposes a token after reading only one quorum member.
     NoReadPhase,
-    /// One vote less than a majority is enough.
+    /// One vote short of a majority is enough to win.
     MinorityCounts,
-    /// A member votes for a token that it has issued before.
+    /// A member votes for a token that it has already issued.
     IssuedTokenCounts,
-    /// A vote counts although its lease ended before the answer arrived.
+    /// A vote counts even though its lease ended before the response arrived.
     LateVoteCounts,
-    /// The entries of a lost round stay, and count in the next one.
+    /// The entries from a lost round are left in place, and count in the next round.
     RoundNotUndone,
     /// A late join removes a live holder.
     RepairRemovesHolder,

@@ -1,9 +1,9 @@
-//! What may happen next in a state: the actions of callers, timers, the network and operators.
+//! Enumerates and applies the actions of callers, timers, the network and operators.
 //!
 //! [`World::actions`] lists the actions that a state and its remaining budget allow, and the search
-//! tries each of them with [`World::act`]. Most actions become one input for one state machine. A
-//! request that can only succeed is completed as part of the action that sent it, so that it adds
-//! no states.
+//! tries each one with [`World::act`]. Most actions become a single input to a single state
+//! machine. If a request can only succeed, it's completed as part of the action that sent it, so
+//! that it adds no states.
 
 use proto::machine::Role;
 use proto::protocol::expiry::ticket::{add_breaks, placeholder};
@@ -25,13 +25,14 @@ use crate::locks::terms::mutant::Mutant;
 use crate::locks::world::World;
 
 const LOCK: Key = Key::Lock(0);
-/// No process draws this nonce. Each write with it changes more than the nonce.
+/// The nonce for operators' writes, which no process ever draws. Reusing it is safe because each
+/// such write changes more than the nonce.
 const OPERATOR: Nonce = Nonce::from_random(u128::MAX);
 /// A holder takes a priority ticket after this many conflicts, even if no time has passed.
 const RACES_BEFORE_PRIORITY: u8 = 8;
 
 impl World {
-    /// The state after the opening.
+    /// Returns the initial state, with the world's opening actions already applied.
     pub(crate) fn start(&mut self) -> State {
         let mut state = State { budget: self.config.budget, ..State::default() };
         if self.config.has_bystanders {
@@ -59,7 +60,8 @@ impl World {
         state
     }
 
-    /// Takes an action whose writes of the lock's record have these `fates`. Its other requests succeed.
+    /// Applies `action`, giving its writes to the lock's record these `fates` in order. Its other
+    /// requests succeed.
     fn act_with_fates(&mut self, state: &mut State, action: Action, fates: &[Fate]) {
         self.act(state, action);
         let mut fates_of_writes = fates.iter().copied();
@@ -114,11 +116,12 @@ impl World {
         }
         let is_held = target_of_break(state).is_some();
         let has_history = state.record(LOCK).is_some_and(|record| !record.history.is_empty());
-        // After a deletion, such a write would bring old tokens back.
+        // Don't delete the record while a creation is in flight, which would then bring back old
+        // tokens.
         let creates =
             state.requests.iter().any(|it| matches!(it.operation, Operation::Write(None, _)));
         let budget = &state.budget;
-        // Time does not matter before the first acquisition, or after the last one.
+        // Time doesn't matter before the first acquisition or after the last one.
         let is_running =
             !state.nodes.is_empty() || (!actions.is_empty() && !state.objects.is_empty());
         let others = [
@@ -153,7 +156,7 @@ impl World {
                 exit(Ending::Release),
             );
             allow(is_trusted && budget.cancels > 0, exit(Ending::Abandon));
-            // A success needs no lease.
+            // Recording a success doesn't require a valid lease.
             allow(config.kind == Kind::Once, exit(Ending::Finish));
             for op in 0..config.ops.len() as u8 {
                 allow(is_live && budget.ops > 0, Action::Submit(process, place, op));
@@ -162,7 +165,8 @@ impl World {
         allow(budget.crashes > 0 && !node.is_idle(), Action::Crash(process));
     }
 
-    /// Whether the machine at this address stands still, so that it never proves an expiry.
+    /// Returns whether the machine at `at` is held still, so that it never proves that a crashed
+    /// holder's lease has expired.
     fn overlooks_crash(&self, state: &State, at: Address) -> bool {
         let mut holders = state.object(LOCK).into_iter().flat_map(|it| &it.body.acquisitions);
         at.is_lock()
@@ -186,7 +190,7 @@ impl World {
             && self.transition(state, at, &Input::Poll).1.iter().any(reads)
     }
 
-    /// Takes an action, and completes the requests that have no other fate.
+    /// Applies `action`, and then completes the requests that have no other possible fate.
     pub(crate) fn act(&mut self, state: &mut State, action: Action) {
         self.apply(state, action);
         for step in 0.. {
@@ -211,7 +215,8 @@ impl World {
         self.tidy(state);
     }
 
-    /// Takes an action, and completes all requests but those whose answers an opening has held back.
+    /// Applies `action`, and then completes every request except those whose responses the opening
+    /// has held back.
     pub(super) fn act_undisturbed(&mut self, state: &mut State, action: Action) {
         self.act(state, action);
         while let Some(index) = state
@@ -300,7 +305,8 @@ impl World {
         self.replace(state, key, None, Body::new(record.into(), &self.config));
     }
 
-    /// A stranger takes the lock and releases it if it is free. Otherwise it only rewrites the record.
+    /// Simulates a write by a process outside the model. If the lock is free, the stranger acquires
+    /// and releases it. Otherwise it only rewrites the record.
     pub(super) fn write_as_stranger(&mut self, state: &mut State) {
         let before = &state.object(LOCK).expect("is about to be replaced").body;
         let (mut record, now) = (Record::clone(&before.record), self.config.store_time(state.tick));
@@ -338,7 +344,8 @@ impl World {
         }
     }
 
-    /// Tells the holder's ticket, if it has one. Then marks the entry.
+    /// Makes the next write of a break that waits for the holder. The break is written first to the
+    /// holder's ticket, if it has one, and then to the record.
     fn mark(&mut self, state: &mut State) {
         let (id, told) = match state.breaking.take() {
             Some((id, told)) => (id, Some(told)),
@@ -358,11 +365,11 @@ impl World {
                 self.write_break(state, id, at_once);
             }
             (_, Some(ticket)) if is_reversed => self.tell_ticket(state, id, ticket),
-            // An entry whose ticket is over has nobody who could notice the break.
+            // The ticket is ended or deleted, so there's no holder left to notice the break.
             (Some(ticket), _) if told != Some(ticket) && !state.is_open(ticket) => {
                 self.write_break(state, id, true);
             }
-            // The entry may also have moved to another ticket since the first write.
+            // This also covers an entry that has moved to another ticket since the first write.
             (Some(ticket), _) if told != Some(ticket) => {
                 state.breaking = Some((id, ticket));
                 self.tell_ticket(state, id, ticket);
@@ -402,7 +409,7 @@ impl World {
     }
 }
 
-/// The entry that an operator would break: the newest one, unless that is a bystander's.
+/// Returns the entry that an operator would break: the newest one, unless it's a bystander's.
 fn target_of_break(state: &State) -> Option<HolderId> {
     let body = &state.object(LOCK)?.body;
     let newest = body.record.holders.last()?;

@@ -1,8 +1,8 @@
 //! Checks the invariants after every write and in every state.
 //!
-//! The checks of a state look at the guards that their processes trust, for example that an
-//! exclusive holder is alone. The checks of a write compare the record before and after it, for
-//! example that tokens rise.
+//! State checks look at the guards that processes currently trust, for example to verify that an
+//! exclusive holder is alone. Write checks compare the record before and after the write, for
+//! example to verify that tokens increase.
 
 use proto::record::{EndReason, Kind, Mode, Record, Ticket};
 
@@ -18,18 +18,18 @@ use crate::locks::terms::milestone::Milestone;
 use crate::locks::terms::mutant::Mutant;
 use crate::locks::world::World;
 
-/// Requests in a row after which a process counts as spinning.
+/// A process counts as spinning after this many consecutive requests.
 const MOST_REQUESTS: usize = 100;
 
 impl World {
-    /// Checks the state after this number of requests in a row.
+    /// Checks the state invariants. `requests` is the number of consecutive requests so far.
     pub(super) fn check_state(&mut self, state: &mut State, requests: usize) {
         let broken = self.broken_by_guards(state);
         state.past.broken = state.past.broken.or(broken);
         state.past.check(!self.has_abandoned_entry(state), Invariant::AbandonedStaysOut);
         let is_unused = |id: AcquisitionId, ticket: &Ticket| {
             state.node(Address::lock(id.process)).is_none_or(|node| {
-                // A priority ticket may also serve the cleanup after a caller that has gone.
+                // A priority ticket may also be needed to clean up after a caller that has gone.
                 let cleans_up = ticket.has_priority() && node.machine.has_unflushed_writes();
                 node.acquisitions.is_empty() && node.guards.is_empty() && !cleans_up
             })
@@ -40,10 +40,11 @@ impl World {
         state.past.check(requests < MOST_REQUESTS, Invariant::MachineRests);
     }
 
-    /// Whether a record has an entry that its process believes to have undone. One under a ticket
-    /// that is no longer held does not count, because it ends with that.
+    /// Returns whether a record still has an entry that its process believes it has cleaned up. An
+    /// entry under a ticket that is no longer held doesn't count, because it ends with the ticket.
     fn has_abandoned_entry(&self, state: &State) -> bool {
-        // A record voids a late creation only until it is pruned. The entry may then appear, and expires.
+        // A delayed creation fails only while the record exists. After pruning, it may be applied,
+        // and its entry is left to expire.
         if !state.deletions.is_empty() {
             return false;
         }
@@ -90,7 +91,7 @@ impl World {
         (writers > 0 && holders > 1).then_some(Invariant::HolderIsAlone).or(broken)
     }
 
-    /// Whether work goes on under this guard, and no operator has overridden its lease.
+    /// Returns whether work continues under `guard`, and no operator has overridden its lease.
     pub(super) fn works(&self, state: &State, at: Address, guard: &Guard) -> bool {
         (!guard.is_released || self.config.has(Mutant::TrustedUntilAcknowledged))
             && self.judge(state, at.process).is_valid(guard)
@@ -100,7 +101,7 @@ impl World {
     pub(super) fn check_grant(&self, state: &mut State, at: Address, guard: &Guard) {
         if self.works(state, at, guard) {
             state.past.check(Some(guard.token) > state.past.granted, Invariant::TokensRise);
-            // Holders beside each other may learn of their entries in any order.
+            // Concurrent holders may learn of their entries in any order.
             if guard.mode == Mode::Exclusive && self.config.kind != Kind::Semaphore {
                 state.past.granted = Some(guard.token);
             }
@@ -117,13 +118,14 @@ impl World {
     ) {
         let (old, new) = (before.map(|it| &*it.body.record), &*after.record);
         if let Key::Ticket(id) = key {
-            // A slow creation may open a ticket again, and its owner then does not use it.
+            // A slow creation may reopen a ticket, but then its owner doesn't use it.
             let is_used = state.ticket(id).is_some_and(|it| it.stage == TicketStage::Open);
             let reopens = is_used && old.is_some_and(|old| old.holders.len() < new.holders.len());
             return state.past.check(!reopens, Invariant::TicketStaysEnded);
         }
-        // A late creation may bring old tokens and ids back after a record was pruned. No guard may
-        // be made for them, which `check_grant` sees to, and every later entry is checked here.
+        // After a record is pruned, a late creation may bring back old tokens and ids.
+        // `check_grant` verifies that they never get a guard, and every later entry is checked
+        // here.
         let may_be_late = old.is_none() && !state.deletions.is_empty();
         let is_new = |id| !may_be_late && old.is_none_or(|old| old.entry(id).is_none());
         let past = &mut state.past;
@@ -145,7 +147,7 @@ impl World {
         }
     }
 
-    /// Counts an acquisition against the tickets that still wait in the folder.
+    /// Counts one acquisition against each ticket that is still waiting in the queue.
     fn count_pass(&self, state: &mut State) {
         let Some(most) = self.config.most_passes else { return };
         for id in state.stored_tickets().collect::<Vec<_>>() {
@@ -156,7 +158,8 @@ impl World {
         }
     }
 
-    /// Notes the tickets that `new` admits, and checks that none of them keeps out an earlier one.
+    /// Records which tickets `new` admits, and checks that none of them shuts out an earlier
+    /// ticket.
     fn check_order(&self, state: &mut State, writer: Option<u8>, new: &Record) {
         let mut ahead = Vec::new();
         for (_, known) in &mut state.tickets {
@@ -166,15 +169,16 @@ impl World {
                 ahead.append(&mut known.behind);
             }
         }
-        // The order is only as good as the listings.
+        // Queue order is only guaranteed if the listings are accurate.
         if state.budget.false_listings < self.config.budget.false_listings
             || self.config.listings != Listings::Work
             || writer.is_some_and(|writer| state.past.has(Note::ListingMissed(writer)))
         {
             return;
         }
-        // The write for which a priority ticket was taken may admit waiters. And where listings have
-        // no ages, it does not hold up the takeover of a lease, which takes at least a TTL.
+        // A priority ticket can be overtaken in two cases. The write that it was taken for may
+        // admit waiters. And if listings have no ages, the ticket doesn't delay a takeover, which
+        // takes at least a TTL.
         let elapsed = self.config.tick * u32::from(state.tick) * FAST_RATE / 1_000_000;
         let may_go_on = |id: &AcquisitionId, ticket: &Ticket| {
             let may_take_over = self.config.store_clock.is_none() && elapsed >= self.config.ttl;
@@ -217,7 +221,7 @@ fn check_removals(state: &mut State, writer: Option<u8>, before: &Body, new: &Re
     let old = &before.record;
     for lease in old.holders.iter().filter(|lease| new.entry(lease.id).is_none()) {
         state.past.add(Note::Left(lease.id));
-        // A run that was told to stop may still record that its work has finished.
+        // A run that was told to stop may still record that its work finished.
         let ended = new.history_entry(lease.id).map(|it| &it.ended);
         let shows_break = matches!(ended, Some(EndReason::Broken | EndReason::Finished));
         state
@@ -225,7 +229,7 @@ fn check_removals(state: &mut State, writer: Option<u8>, before: &Body, new: &Re
             .check(shows_break || old.break_of(lease.id).is_none(), Invariant::MarkedEndsAsBroken);
     }
     for (entry, ticket) in old.holders.iter().zip(&before.tickets) {
-        // A broken entry also ends by time.
+        // Exempt a broken (`is_final`) entry, which also expires by time.
         let Some(ticket) = *ticket else { continue };
         let is_removed = new.entry(entry.id).is_none() && !entry.is_final;
         if is_removed && writer.is_some_and(|writer| writer != ticket.process) {

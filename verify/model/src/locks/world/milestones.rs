@@ -1,5 +1,5 @@
-//! Finds the milestones that show in a record before and after a write. The driver and the store
-//! report the others.
+//! Detects milestones by comparing a record before and after a write. The driver and the store
+//! report all other milestones.
 
 use proto::protocol::admission::queue::is_below_start;
 use proto::record::{EndReason, Kind, Mode};
@@ -13,7 +13,7 @@ use crate::locks::terms::milestone::Milestone;
 use crate::locks::world::World;
 
 impl World {
-    /// Notes the events of a write that has been applied.
+    /// Records the milestones reached by an applied write.
     pub(super) fn note_write(&mut self, state: &State, writer: u8, before: &Body, after: &Body) {
         let (old, new) = (&before.record, &after.record);
         if new.kind == Kind::Ticket {
@@ -49,7 +49,7 @@ impl World {
         self.note_new_holders(state, writer, before, after);
     }
 
-    /// Notes what a listing for this process is about to show.
+    /// Records the milestones for a listing that `process` is about to receive.
     pub(super) fn note_listing(&mut self, state: &State, process: u8) {
         if !state.waits(process) {
             return;
@@ -120,7 +120,8 @@ impl World {
         }
     }
 
-    /// Notes what had become of the ticket `id` when another process admitted it.
+    /// Records the milestones that depend on the state of ticket `id` when another process admits
+    /// it.
     fn note_admission(&mut self, state: &State, id: AcquisitionId) {
         let is_gone = state.object(Key::Ticket(id)).is_none();
         self.milestones.note(is_gone, Milestone::GoneTicketAdmitted);

@@ -1,8 +1,8 @@
-//! The steps from one state to the next.
+//! The transitions from one state to the next.
 //!
-//! The [`World`] holds what all states have in common, which is the configuration and a cache of
-//! the transitions of nodes. [`World::feed`] gives an input to one node and carries out its
-//! outputs: it sends requests, answers queries and checks invariants.
+//! The [`World`] holds what all states have in common: the configuration, and a cache of node
+//! transitions. [`World::feed`] gives an input to one node and acts on its outputs, by sending
+//! requests, answering queries and checking invariants.
 
 mod actions;
 mod invariants;
@@ -37,7 +37,7 @@ use crate::locks::terms::address::{Address, Key};
 use crate::locks::terms::milestone::{Milestone, Milestones};
 use crate::locks::terms::mutant::Mutant;
 
-/// A world, with all transitions of machines that it has computed.
+/// A world being explored, with a cache of every machine transition computed so far.
 pub(super) struct World {
     pub(super) config: Config,
     pub(super) milestones: Milestones,
@@ -61,11 +61,11 @@ impl World {
         Judge { config: &self.config, now, process, state }
     }
 
-    /// What a machine makes of an input.
+    /// Returns the result of giving `input` to the machine at `at`, from the cache if possible.
     pub(super) fn transition(&mut self, state: &State, at: Address, input: &Input) -> Transition {
         let life = state.process(at.process).life;
         let circumstances = Circumstances { at, life, tick: state.tick };
-        // Only the machine of a lock looks at the tickets of its process.
+        // Only a lock's machine depends on its process's tickets.
         let tickets = if at.is_lock() { state.tickets_of(at.process) } else { 0 };
         let key = fingerprint((state.node(at), circumstances, tickets, input));
         if let Some(known) = self.transitions.get(&key) {
@@ -84,7 +84,7 @@ impl World {
         self.transitions.entry(key).or_insert((node, Rc::from(outputs))).clone()
     }
 
-    /// Gives an input to a machine, and starts what follows.
+    /// Gives `input` to the machine at `at`, and acts on its outputs.
     pub(super) fn feed(&mut self, state: &mut State, at: Address, input: Input) {
         let (node, outputs) = self.transition(state, at, &input);
         set(&mut state.nodes, at, node);
@@ -141,14 +141,14 @@ impl World {
     fn ask(&mut self, state: &mut State, at: Address, query: &Query) {
         match query {
             Query::InitialToken(_) if self.config.has_pruners() => {
-                // Within a tick, each process asks a little later than the one before it. With equal
-                // counters, a late creation would not lower anything.
+                // Within a tick, each process asks slightly later than the previous one. If their
+                // counters were equal, a late creation would never lower the counter.
                 let micros = self.config.token_at(state.tick).get() + 1000 * u64::from(at.process);
                 let token = FencingToken::new(micros).expect("is a token");
                 self.tell(state, at, Ok(QueryResult::InitialToken(token)));
             }
             Query::InitialToken(_) => {
-                // The store's time has passed all tokens when a record is deleted.
+                // By the time a record is deleted, the store's time has passed all of its tokens.
                 let deletions = self.config.budget.deletions - state.budget.deletions;
                 let deletions = if self.config.has(Mutant::TokenReset) { 0 } else { deletions };
                 let token = FencingToken::new(u64::from(deletions) << 32).expect("is small");
@@ -186,7 +186,7 @@ impl World {
         (this.life, this.round) = (this.life + 1, None);
     }
 
-    /// Forgets the machines of processes that have finished.
+    /// Drops the machines of processes that have finished.
     pub(super) fn tidy(&self, state: &mut State) {
         state.forget_tickets();
         for process in self.processes() {

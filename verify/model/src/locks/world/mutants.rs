@@ -1,5 +1,5 @@
-//! Applies the mutants that change what the store does with a write, or what its sender hears.
-//! Those of tickets and of quorums are applied in their modules.
+//! Applies the mutants that change how the store handles a write, or which response the sender
+//! gets. Ticket and quorum mutants are applied in their own modules.
 
 use proto::machine::{TicketLiveness, TicketState};
 use proto::record::Record;
@@ -16,7 +16,7 @@ use crate::locks::world::World;
 use Mutant as M;
 
 impl World {
-    /// Whether this update is applied over any version.
+    /// Returns whether a mutant makes this update succeed regardless of the record's version.
     pub(super) fn ignores_condition(&self, state: &State, at: Address, record: &Record) -> bool {
         let (exists, is_held) = (state.object(at.key).is_some(), !record.holders.is_empty());
         match self.config.mutant {
@@ -30,7 +30,7 @@ impl World {
         }
     }
 
-    /// Whether an overdue holder takes an unchanged record for a renewal.
+    /// Returns whether a mutant makes an overdue holder accept an unchanged record as a renewal.
     pub(super) fn only_reads(&self, state: &State, at: Address, expected: Option<u64>) -> bool {
         self.config.has(M::ReadRevives)
             && expected == state.version(at.key)

@@ -1,6 +1,7 @@
-//! Waits end: without further faults, a waiter gets its answer within a bounded time.
+//! Checks liveness: if there are no further faults, a waiter gets its reply within a bounded time.
 //!
-//! Every state leads to a quiet one, in which only time can help the waiters. So the check begins there.
+//! Every state leads to a *quiet* state, in which only the passage of time can help the waiters.
+//! It's therefore enough to start the check from quiet states.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use crate::locks::world::World;
 const MOST_ACTIONS: usize = 1000;
 
 impl World {
-    /// Continues a quiet state beyond its budget. Returns a broken invariant, with the actions that lead to it.
+    /// If `state` is quiet, runs it beyond its budget. Returns the violated invariant, if any, and
+    /// the actions that lead to the violation.
     pub(crate) fn check_progress(
         &mut self,
         state: &State,
@@ -44,26 +46,29 @@ impl World {
         Some((state.past.broken?, path))
     }
 
-    /// The ticks for which the entries in the record and the tickets in the queue may delay waiters.
-    /// They all expire side by side, so only the slowest counts.
+    /// Returns how many ticks the record's entries and the queue's tickets may delay waiters for.
+    /// They all expire concurrently, so only the slowest one counts.
     fn patience(&self, state: &State) -> u8 {
         let tick = self.config.tick * SLOW_RATE / 1_000_000;
         let ticks = |time: Duration| time.as_micros().div_ceil(tick.as_micros()) as u8;
         let lease = |ttl| ticks(takeover_delay(ttl));
-        // A ticket may have been renewed after its first read, and is then watched once more.
+        // A ticket may have been renewed after it was first read, and must then be watched for a
+        // second period.
         let under_ticket = |id| {
             let found = state.record(Key::Ticket(AcquisitionId::of(id)));
             let entry = found.and_then(|ticket| ticket.holders.first());
             2 * lease(entry.map_or(self.config.ttl, |entry| entry.ttl.min(self.config.ttl)))
         };
-        // The shortest pause lasts for a tick: that of a poll, of a retry, or after hand-offs.
+        // Even the shortest pause takes a whole tick, whether it's for a poll, a retry or the end
+        // of a hand-off batch.
         let yields = self.config.processes.iter().any(|it| it.tasks > 1);
         let pauses = 2 * u8::from(self.config.is_timed) + u8::from(yields);
-        // A waiter gives up on its first listing, and on the one before its write.
+        // A waiter gives up on two listings: its first one, and the one before its write.
         let listings = 2 * u8::from(self.config.listings != Listings::Work);
         let holders = state.record(Key::Lock(0)).into_iter().flat_map(|record| &record.holders);
         let holders = holders.map(|it| it.ticket_id().map_or_else(|| lease(it.ttl), under_ticket));
-        // A waiter only looks at the tickets before it once the queue has stood still for a while.
+        // A waiter checks the tickets ahead of it only after the queue has been stalled for a
+        // while.
         let tickets = state.stored_tickets().map(|id| {
             let ttl = self.config.ttl.min(Ticket::MAX_WAITING_TTL);
             let has_owner = id.process != BYSTANDERS.process;
@@ -71,7 +76,8 @@ impl World {
                 id == BYSTANDERS || (has_owner && self.judge(state, id.process).holds_ticket(id));
             ticks(ttl / 3) + if is_alive { 0 } else { lease(ttl) }
         });
-        // Waiters cannot time a ticket that has appeared after their listings, until they list again.
+        // If a ticket appeared after the waiters' listings, they can't start timing it until they
+        // list again.
         let has_late =
             state.stored_tickets().any(|id| state.ticket(id).is_some_and(|it| it.is_late));
         let unseen =
@@ -85,7 +91,8 @@ fn waiting_acquisitions(state: &State) -> usize {
     locks.map(|(_, node)| node.acquisitions.len()).sum()
 }
 
-/// The next action of a sound network and of processes that run. Holders release, unless they are broken.
+/// Returns the next action that would occur with a healthy network and no frozen processes. Holders
+/// release, unless their lease has been broken.
 fn duty(state: &State, actions: &[Action]) -> Option<Action> {
     actions.iter().copied().find(|action| match *action {
         Action::Exit(process, guard, Ending::Release) => {

@@ -1,12 +1,13 @@
-//! Pruners: they read the record of a lock, ask the real [`decide`], and delete that version.
+//! Models pruners, which read a lock's record, consult the production [`decide`], and delete the
+//! version that they read.
 //!
-//! A pruner keeps nothing between its read and its delete, so it needs no node, and each
-//! [`Action::Prune`] may as well be another pruner. A delete stays on its way for ever. It can
-//! therefore arrive at any time and any number of times, also after the record has been created
-//! again.
+//! A pruner keeps no state between its read and its delete, so it needs no node, and each
+//! [`Action::Prune`] could be a different pruner. A delete stays in flight forever. It can
+//! therefore arrive at any time and any number of times, even after the record has been re-created.
 //!
-//! A tick of these worlds is longer than the least age of a pruned record. Tokens are the store's
-//! time, as they are in the library, and a creation may outlast any number of ticks and deletions.
+//! In these worlds, one tick is longer than the minimum age for pruning. Tokens come from the
+//! store's time, as they do in the library, and a creation may stay in flight across any number of
+//! ticks and deletions.
 
 use std::time::Duration;
 
@@ -29,12 +30,12 @@ use crate::locks::terms::milestone::Milestone;
 use crate::locks::terms::mutant::Mutant;
 use crate::locks::world::World;
 
-/// Pruners delete as much as the options can allow.
+/// The most aggressive rules that the pruning options allow.
 const RULES: Rules = Rules { older_than: Duration::from_secs(3600), payloads: true, crashes: true };
 
 impl World {
-    /// Begins with a free record whose counter is several ticks ahead of the store's clock, as a
-    /// quorum with a faster clock can leave it.
+    /// Creates a free record whose counter is several ticks ahead of the store's clock. A quorum
+    /// with a faster clock can leave such a record behind.
     pub(super) fn add_counter_ahead(&mut self, state: &mut State) {
         let counter = self.config.token_at(4);
         let record = Record::free(self.config.kind, self.config.limit(), counter);
@@ -44,7 +45,8 @@ impl World {
 
     pub(super) fn pruning_actions(&self, state: &State, actions: &mut Vec<Action>) {
         for member in 0..self.config.members {
-            // A record of this tick is never old enough, and reading it would change nothing.
+            // A record written in this tick is never old enough, so reading it would change
+            // nothing.
             let object = state.object(Key::Lock(member));
             if state.budget.prunes > 0 && object.is_some_and(|it| it.written < state.tick) {
                 actions.push(Action::Prune(member));
@@ -53,7 +55,7 @@ impl World {
         actions.extend((0..state.deletions.len() as u8).map(Action::DeleteArrives));
     }
 
-    /// A pruner reads the record at this `member`, and sends a delete if it may go.
+    /// Has a pruner read the record at `member`, and send a delete if the record can be pruned.
     pub(super) fn prune(&mut self, state: &mut State, member: u8) {
         let key = Key::Lock(member);
         let object = state.object(key).expect("was listed").clone();
@@ -84,7 +86,7 @@ impl World {
         }
     }
 
-    /// The status of the ticket `id`, after the pruner has ended it if it has expired.
+    /// Ends ticket `id` if it has expired, as a pruner does, and returns the resulting status.
     fn end_if_expired(&mut self, state: &mut State, id: AcquisitionId) -> TicketStatus {
         let key = Key::Ticket(id);
         let Some(object) = state.object(key).cloned() else { return ticket::how_ended(None) };
@@ -104,7 +106,8 @@ impl World {
         TicketStatus::Ended
     }
 
-    /// What a pruner learns about time from a read of `object`. Its wall clock is the store's.
+    /// Returns the times that a pruner learns by reading `object`. Its wall clock matches the
+    /// store's.
     fn times_of(&self, state: &State, object: &Object) -> StoreTime {
         let margin = self.config.store_clock.expect("pruning needs the store's clock");
         let now = self.config.store_time(state.tick);
@@ -112,7 +115,7 @@ impl World {
         StoreTime { at_least: now, at: BOOTED, wall: now, last_modified, margin }
     }
 
-    /// The delete at this `index`, or a copy of it, reaches the store.
+    /// Called when the delete at `index`, or a duplicate of it, reaches the store.
     pub(super) fn on_delete_arrived(&mut self, state: &mut State, index: u8) {
         let Deletion { key, version } = state.deletions[usize::from(index)];
         let Some(object) = state.object(key).cloned() else { return };
@@ -130,14 +133,14 @@ impl World {
             self.milestones.note(true, Milestone::ResultPruned);
         }
 
-        // Unlike a deletion by hand, this excuses no guard.
+        // Unlike a manual deletion, pruning doesn't exempt any guard from the invariants.
         for entry in &record.holders {
             state.past.add(Note::Left(entry.id));
         }
         state.objects.retain(|(other, _)| *other != key);
     }
 
-    /// Notes what the creation of a record with this `body` brings, if it is late.
+    /// If creating a record with this `body` is a late creation, records the milestones for that.
     pub(super) fn note_creation(&mut self, state: &State, writer: u8, body: &Body) {
         let now = self.config.store_time(state.tick);
         if !state.deletions.is_empty() && lifted_counter(&body.record, now).is_some() {

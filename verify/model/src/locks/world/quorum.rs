@@ -1,8 +1,10 @@
-//! A lock over several stores. Each member has a machine. The rounds above them restate the library's `quorum`.
+//! Models a quorum lock over several stores, called *members*. Each member has its own state
+//! machine, and the rounds on top of them reimplement the library's `quorum`.
 //!
-//! A contender reads the members in a pre-vote, proposes one token, and votes with it. It holds the
-//! lock while a majority of its guards is valid, and may join other members. A member that is down
-//! is one that gets no request, or fails it.
+//! In a round, a contender reads the members (the pre-vote), proposes a single token, and collects
+//! votes for it. It holds the lock while its guards at a majority of the members are valid, and may
+//! then join further members. A member that is down is modelled as one whose requests are never
+//! sent, or fail.
 
 use proto::machine::Role;
 use proto::types::token::FencingToken;
@@ -30,7 +32,7 @@ impl World {
         members.count_ones() + u32::from(self.config.has(Mutant::MinorityCounts)) >= self.majority()
     }
 
-    /// The members at which a process has such a guard.
+    /// Returns the bitmask of members at which `process` has a guard that satisfies `is`.
     fn members_with(&self, state: &State, process: u8, is: impl Fn(&Guard) -> bool) -> u8 {
         let has = |member: &u8| state.guards(Address::member(process, *member)).iter().any(&is);
         (0..self.config.members).filter(has).map(|member| 1 << member).sum()
@@ -150,7 +152,7 @@ impl World {
         }
     }
 
-    /// Lets contenders win and lose, and checks the invariants of a quorum.
+    /// Decides which contenders have won or lost their rounds, and checks the quorum invariants.
     pub(super) fn settle_rounds(&mut self, state: &mut State) {
         let mut holder = None;
         for process in self.processes() {
@@ -188,7 +190,8 @@ impl World {
         state.past.check(has_last, Invariant::HolderHasLastToken);
     }
 
-    /// Lets a new contender try after all others have ended, if a majority is free.
+    /// Checks that a new contender wins its round, provided that all other contenders have finished
+    /// and a majority of the members is free.
     pub(super) fn check_undisturbed_round(
         &mut self,
         state: &State,

@@ -1,11 +1,11 @@
-//! The model's object store, and the network on the way to it.
+//! The simulated object store, and the network that leads to it.
 //!
-//! A request stays in the state while it is in flight, and its [`Stage`] says how far it has come.
-//! The search chooses its [`Fate`] among those that the budget allows: it may complete, be delayed,
-//! fail, be applied without an answer, or be applied twice.
+//! A request is part of the state while it's in flight, and its [`Stage`] says how far it has got.
+//! The search tries each [`Fate`] that the budget allows: the request may complete, be delayed,
+//! fail, be applied without a response, or be applied twice.
 //!
-//! After an ambiguous write, the library reads the record back to learn the outcome. That happens
-//! in `storage`, outside the state machine, so the model restates it here.
+//! After an ambiguous write, the library reads the record back to learn the outcome. It does that
+//! in `storage`, outside the state machine, so the model reimplements the read-back here.
 
 use proto::machine::{Response, Wait};
 use proto::types::error::Error;
@@ -40,7 +40,7 @@ impl World {
         state.requests.insert(index, request);
     }
 
-    /// Checks that a process whose wait is over does not go on reading and writing the record.
+    /// Checks that a process doesn't keep reading and writing the record after its wait is over.
     fn count_last_request(&self, state: &mut State, request: &Request) {
         let (Some(most), process) = (self.config.most_last_requests, request.at.process) else {
             return;
@@ -57,7 +57,7 @@ impl World {
         }
     }
 
-    /// The fates that the budget allows.
+    /// Calls `add` with each fate that the budget allows for `request`.
     pub(super) fn fates(&self, state: &State, request: &Request, mut add: impl FnMut(Fate)) {
         let (budget, is_new) = (&state.budget, matches!(request.stage, Stage::Sent));
         let mut allow = |is_possible: bool, fates: &[Fate]| {
@@ -78,7 +78,8 @@ impl World {
                 allow(may_fail && !is_accepted, &[Fate::TimeOut]);
                 allow(may_fail, &[Fate::Fail]);
                 allow(budget.duplicates > 0 && is_accepted, &[Fate::ApplyTwice]);
-                // A version never returns, so the copy of a refused update would be refused too.
+                // Only hedge creations. A version never recurs, so a copy of a refused update would
+                // be refused too.
                 allow(
                     budget.hedges > 0 && !is_accepted && expected.is_none(),
                     &[Fate::RefuseFirst],
@@ -98,7 +99,7 @@ impl World {
                     allow(budget.false_listings > 0, &[Fate::Omit(id), Fate::Backdate(id)]);
                 }
             }
-            // A failure stands for all the attempts that the library makes.
+            // One failure here represents all of the library's attempts.
             (Operation::DeleteOwn | Operation::DeleteDead, _) => {
                 allow(is_new && budget.delays > 0, &[Fate::Delay]);
                 allow(is_new && may_fail, &[Fate::Fail]);
@@ -173,7 +174,7 @@ impl World {
         Input::Read(found, tick, is_known)
     }
 
-    /// The next stage of a write, and the answer to its sender.
+    /// Applies `fate` to a write. Returns the write's next stage and the response to its sender.
     fn serve_write(
         &mut self,
         state: &mut State,
@@ -225,7 +226,7 @@ impl World {
         }
     }
 
-    /// A conditional write reaches the store. Returns whether it is applied.
+    /// Delivers a conditional write to the store, and returns whether it was applied.
     fn put(
         &mut self,
         state: &mut State,
@@ -250,7 +251,7 @@ impl World {
         true
     }
 
-    /// Replaces a record. An operator or a watchdog is no `writer`.
+    /// Replaces a record. `writer` is `None` for an operator or a watchdog.
     pub(super) fn replace(
         &mut self,
         state: &mut State,
@@ -270,7 +271,8 @@ impl World {
         set(&mut state.objects, key, Object { body, written });
     }
 
-    /// Drops the late writes that the store would refuse. A world with duplicates lets them arrive.
+    /// Drops the orphaned writes that the store would refuse. In a world with duplicates, they are
+    /// kept and allowed to arrive.
     pub(super) fn drop_refused(&mut self, state: &mut State) {
         for index in (0..state.requests.len()).rev().filter(|_| self.config.budget.duplicates == 0)
         {
@@ -279,8 +281,8 @@ impl World {
             else {
                 continue;
             };
-            // A ticket is deleted in the end, and so is a record that is pruned. The store may then
-            // accept a write after all.
+            // Tickets and pruned records are eventually deleted, after which the store may accept
+            // the write after all.
             let may_be_deleted = !at.is_lock() || self.config.has_pruners();
             let may_create = expected.is_none() || self.config.updates_create;
             if *expected != state.version(at.key) && !(may_create && may_be_deleted) {
@@ -331,7 +333,7 @@ impl World {
     }
 }
 
-/// What the sender of a write concludes from the current record.
+/// Returns what a write's sender concludes when it reads the record back.
 fn read_back(state: &State, key: Key, expected: Option<u64>, sent: &Body) -> Input {
     match state.object(key) {
         Some(found) if found.body.record.nonce == sent.record.nonce => {

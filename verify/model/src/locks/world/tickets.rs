@@ -1,15 +1,16 @@
-//! The queue of the lock: its tickets, its listings, and the crowd with which a world may begin.
+//! Models the lock's queue: its tickets, its listings, and the crowd that a world may start with.
 //!
-//! A ticket is a lease, so the real machine creates, renews and ends it. What lies around that is
-//! in the library's `driver/tickets.rs`, outside the state machine, and is restated here:
+//! A ticket is a lease, so the production state machine creates, renews and ends it. The
+//! surrounding logic lives outside the machine, in the library's `driver/tickets.rs`, so we
+//! reimplement it here:
 //!
-//! - A ticket whose creation has taken half of its TTL is never used.
-//! - Its owner goes by its short TTL until the store has acknowledged an extension.
-//! - Its owner stops renewing it, and waits for a renewal in flight, before it deletes it. If the
-//!   deletion is refused, the owner ends it by a write.
-//! - An operator who removes the last entry under it also ends and deletes it.
-//! - Any other process deletes it only after a read has shown that it has ended.
-//! - Even then a shared ticket stays, if the store takes the update of a missing object for a
+//! - A ticket is never used if creating it took half of its TTL.
+//! - The owner relies on the ticket's short TTL until the store has acknowledged an extension.
+//! - Before deleting its ticket, the owner stops renewing it and waits for any renewal in flight.
+//!   If the deletion is refused, the owner ends the ticket with a write.
+//! - An operator who removes the last entry under a ticket also ends and deletes the ticket.
+//! - Any other process deletes a ticket only after a read has shown that it has ended.
+//! - Even then, a shared ticket is kept if the store treats an update of a missing object as a
 //!   creation.
 
 use std::time::Duration;
@@ -34,10 +35,10 @@ use crate::locks::terms::milestone::Milestone;
 use crate::locks::terms::mutant::Mutant;
 use crate::locks::world::World;
 
-/// No path takes that long, so the bystanders need no renewals.
+/// Longer than any path, so that the bystanders never need to renew.
 const BYSTANDERS_TTL: Duration = Duration::from_secs(3600);
 
-// What the owner of a ticket does.
+// Operations by a ticket's owner.
 impl World {
     pub(super) fn open_ticket(&mut self, state: &mut State, ticket: &Shared<Ticket>) {
         let id = AcquisitionId::of(ticket.id);
@@ -66,7 +67,7 @@ impl World {
         self.respond(state, Address::lock(id.process), response);
     }
 
-    /// The machine of the ticket `id` has answered its creation.
+    /// Called when the machine for ticket `id` reports the outcome of its creation.
     pub(super) fn on_ticket_opened(&mut self, state: &mut State, id: AcquisitionId, is_ok: bool) {
         let now = self.config.clock(id.process, state.tick);
         let own = state.ticket_mut(id).expect("is opening");
@@ -95,8 +96,8 @@ impl World {
         }
         let deletes = deletes || self.config.has(Mutant::LostTicketDeleted);
         let id = AcquisitionId::of(ticket);
-        // An owner closes a ticket that it has left to expire once more, after its entry has gone. Others
-        // may have deleted it by then, and we have forgotten it.
+        // An owner that has left its ticket to expire closes it again once its entry has gone. By
+        // then, another process may have deleted the ticket, and the model has forgotten it.
         let Some(own) = state.ticket_mut(id) else {
             return self.respond(
                 state,
@@ -126,9 +127,9 @@ impl World {
     }
 }
 
-// What other processes do with a ticket.
+// Operations on a ticket by processes other than its owner.
 impl World {
-    /// A process believes that the ticket at this address is dead.
+    /// Called when a process believes that the ticket at `at` is dead.
     pub(super) fn remove_ticket(&mut self, state: &mut State, at: Address) {
         if self.config.has(Mutant::DeletedUnread) {
             return self.send(state, at, Operation::DeleteDead);
@@ -136,7 +137,7 @@ impl World {
         self.feed(state, at, Input::CheckForRemoval);
     }
 
-    /// Deletes a ticket if the check before its removal has shown that it has ended.
+    /// Deletes a ticket if the check before its removal showed that it has ended.
     pub(super) fn on_checked_for_removal(
         &mut self,
         state: &mut State,
@@ -150,8 +151,8 @@ impl World {
         }
     }
 
-    /// Deletes a ticket if a contender's check has shown that its owner has closed it. One that has
-    /// expired stays until the machine of the lock asks for its removal.
+    /// Deletes a ticket if a contender's check showed that its owner has closed it. An expired
+    /// ticket is kept until the lock's machine asks for its removal.
     pub(super) fn on_checked_for_query(
         &mut self,
         state: &mut State,
@@ -164,7 +165,8 @@ impl World {
         }
     }
 
-    /// An operator removes the ticket of a holder that is said to be dead, and has no entry any more.
+    /// Removes the ticket of a holder that an operator has declared dead, and that no longer has an
+    /// entry.
     pub(super) fn remove_vouched(&mut self, state: &mut State, id: AcquisitionId) {
         let Some(found) = state.record(Key::Ticket(id)) else { return };
         for entry in found.holders.iter().map(|entry| entry.id).collect::<Vec<_>>() {
@@ -190,19 +192,19 @@ impl World {
     }
 }
 
-// The folder in the store.
+// The queue's folder in the store.
 impl World {
-    /// What a listing shows now. Its `fate` may falsify one ticket.
+    /// Returns what a listing would show now. `fate` may omit or backdate one ticket.
     pub(super) fn list(&self, state: &State, fate: Fate) -> Vec<ListedTicket> {
         let mut listing = Vec::new();
         for (id, known) in &state.tickets {
             let Some(object) = state.object(Key::Ticket(*id)) else { continue };
-            // The library tells by its size that the owner of a ticket has closed it.
+            // Skip a ticket that its owner has closed. The library recognises those by their size.
             if object.body.record.holders.is_empty() && object.body.record.history.is_empty() {
                 continue;
             }
             let ticket = Ticket::clone(&known.ticket);
-            // Only these worlds know when an object was written.
+            // Only worlds with the store-clock rule track when an object was written.
             let has_times = self.config.store_clock.is_some();
             let age = has_times.then(|| self.config.tick * u32::from(state.tick - object.written));
             match fate {
@@ -219,7 +221,7 @@ impl World {
         listing
     }
 
-    /// The deletion of a ticket reaches the store.
+    /// Called when a ticket's deletion reaches the store.
     pub(super) fn delete_ticket(&mut self, state: &mut State, id: AcquisitionId) {
         let key = Key::Ticket(id);
         if state.object(key).is_some() {
@@ -228,7 +230,7 @@ impl World {
         }
     }
 
-    /// Fills the record with as many shared holders as it can have without being crowded.
+    /// Fills the record with as many shared holders as it can have without becoming crowded.
     pub(super) fn add_bystanders(&mut self, state: &mut State) {
         let (now, id) = (self.config.store_time(0), BYSTANDERS.first_id());
         let ticket = Ticket::new(now, id, BYSTANDERS_TTL, Mode::Shared, 1, &Owner::default());
@@ -252,7 +254,7 @@ impl World {
         set(&mut state.tickets, BYSTANDERS, KnownTicket { was_admitted: true, ..known });
     }
 
-    /// Puts the tickets of dead waiters before those of all processes.
+    /// Adds the tickets of dead waiters to the front of the queue, ahead of all processes.
     pub(super) fn add_dead_tickets(&mut self, state: &mut State) {
         let (now, ttl) = (self.config.store_time(0), self.config.ttl);
         let since = now.minus(Duration::from_millis(1));

@@ -1,4 +1,4 @@
-//! What the checker remembers of a batch.
+//! The checker's state for an `each` batch.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
@@ -12,23 +12,23 @@ use crate::clock::Time;
 pub(crate) struct TrackedBatch {
     /// The plan in the store, once there is one.
     pub(crate) plan: Option<each::Plan>,
-    /// The records in the store by their names, each with the time of its last write.
+    /// The records in the store, by name, each with the time of its last write.
     pub(crate) records: BTreeMap<String, (Record, Time)>,
-    /// When a record last changed, or a listing was wrong.
+    /// The last time that a record changed or a listing was wrong.
     pub(crate) disturbed: Time,
     pub(crate) calls: Vec<BatchCall>,
     pub(crate) attempts: Vec<Attempt>,
-    /// The items whose work has run to its end.
+    /// The items whose work has run to completion.
     pub(crate) finished: BTreeSet<usize>,
-    /// Every success that has been in the store.
+    /// Every success that has ever been in the store.
     pub(crate) successes: Vec<Success>,
-    /// The item and the time of each `forget` or deletion of a success.
+    /// The item and time of each success that was erased by `forget` or a deletion.
     pub(crate) erased: Vec<(usize, Time)>,
-    /// For each call, the items that a stale listing has shown to it as they were before such an erasure.
+    /// For each call, the items whose erasure was hidden from it by a stale listing.
     pub(crate) hidden_erasures: BTreeMap<usize, BTreeSet<usize>>,
-    /// The leases that an operator has taken away without waiting for their holders.
+    /// The leases that an operator removed without waiting for their holders.
     pub(crate) freed: HashSet<HolderId>,
-    /// For each process, whether it is sure to learn the store's time with each read.
+    /// For each process, whether every read is certain to tell it the store's time.
     pub(crate) knows_time: Vec<bool>,
 }
 
@@ -39,11 +39,11 @@ pub(crate) struct BatchCall {
     pub(crate) began: Time,
     pub(crate) list: Vec<usize>,
     pub(crate) waits: bool,
-    /// Whether it began after the faults, and has no reason to leave an item undone.
+    /// Whether the call began after the faults ended, and has no reason to leave an item undone.
     pub(crate) is_final: bool,
 }
 
-/// The work on one item, under the lease of its key.
+/// One attempt at an item's work, under the lease on the item's key.
 #[derive(Debug)]
 pub(crate) struct Attempt {
     pub(crate) call: usize,
@@ -54,19 +54,19 @@ pub(crate) struct Attempt {
     pub(crate) is_over: bool,
 }
 
-/// A success in the key of its item.
+/// A success recorded in an item's key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Success {
     pub(crate) item: usize,
     pub(crate) retention: Option<Duration>,
     /// When its retention began.
     pub(crate) from: Time,
-    /// When it left the store.
+    /// When it was removed from the store.
     pub(crate) gone: Option<Time>,
 }
 
 impl TrackedBatch {
-    /// The success of `item` that is in the store now.
+    /// Returns the success of `item` that is currently in the store, if any.
     pub(crate) fn success_of(&self, item: usize) -> Option<Success> {
         self.successes.iter().find(|it| it.item == item && it.gone.is_none()).copied()
     }

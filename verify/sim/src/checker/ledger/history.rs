@@ -1,12 +1,13 @@
 //! Records what the users of one lock saw, for the linearizability check at the end of a run.
 //!
-//! That check, in `leaselock_history`, knows nothing of the protocol, so it is a second opinion on
-//! the rest of the checker. It needs the events in the order in which they happened. A holder
-//! learns of a loss only afterwards, so a slot is reserved for that end and filled later.
+//! That check, in `leaselock_history`, knows nothing about the protocol, so it gives a second
+//! opinion on the rest of the checker. It needs events in the order in which they happened, but a
+//! holder learns of a loss only after the fact. We therefore reserve a slot for the end of each
+//! hold, and fill it in later.
 
 use leaselock_history::{History, NotLinearizable};
 
-/// Recorded events, with reserved slots for ends whose time becomes known later.
+/// The events so far, in order. `None` is a slot reserved for the end of a hold.
 #[derive(Debug, Default)]
 pub(crate) struct Recording(Vec<Option<(usize, UserEvent)>>);
 
@@ -24,8 +25,8 @@ impl Recording {
         self.0.push(Some((user, seen)));
     }
 
-    /// Reserves a slot for an end that is reported later. A holder that loses its lease begins to
-    /// end at its last check.
+    /// Reserves a slot for the end of a hold that will be reported later. If a holder loses its
+    /// lease, its hold counts as ending from its last check.
     pub(crate) fn reserve_slot(&mut self) -> usize {
         self.0.push(None);
         self.0.len() - 1

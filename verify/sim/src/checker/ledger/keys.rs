@@ -1,6 +1,6 @@
-//! The work of each key: its results, its failed attempts and its periods.
+//! The checker's state for each key: its results, failed attempts and periods.
 //!
-//! The checker counts attempts and periods by itself, and takes neither count from the record.
+//! The checker counts attempts and periods itself, and never takes either count from the record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,26 +14,26 @@ use crate::plan::AttemptLimits;
 /// The work of one key.
 #[derive(Debug, Default)]
 pub(crate) struct TrackedWork {
-    /// The work that has run to its end, by its result as JSON, with the id of its run.
+    /// The work that has run to completion. Maps each result, as JSON, to the id of its run.
     pub(crate) succeeded: BTreeMap<String, HolderId>,
     /// Every result that was ever in the record, oldest first.
     pub(crate) recorded: Vec<Recorded>,
-    /// The results of runs that learned that they are not in the record.
+    /// The results whose runs were told that they weren't recorded.
     pub(crate) refused: BTreeSet<String>,
-    /// Every entry that was made for a run.
+    /// Every entry that was written for a run.
     pub(crate) runs: BTreeMap<HolderId, TrackedRun>,
-    /// The attempts that have gone wrong since the last success, period or `forget`.
+    /// The failed attempts since the last success, new period or `forget`.
     pub(crate) failures: Vec<Failure>,
-    /// Each earlier length of `failures`, and when it was reset.
+    /// For each reset of `failures`, its length beforehand and the time of the reset.
     pub(crate) resets: Vec<(u32, Time)>,
-    /// The start of the first period that has had no success since the last one, or since the
-    /// first call or the last `forget`.
+    /// The start of the first period without a success, counting from the last success, the first
+    /// call or the last `forget`.
     pub(crate) unsuccessful_from: Option<WallTime>,
     /// The start of the latest period that the record has ever had.
     pub(crate) latest_period: Option<WallTime>,
     /// When the record's period last changed.
     pub(crate) period_changed: Option<Time>,
-    /// The values of `wanted_since` that calls for the work have set while they waited.
+    /// The `wanted_since` values set by calls that were waiting to run the work.
     pub(crate) wanted_since: BTreeSet<WallTime>,
 }
 
@@ -53,16 +53,16 @@ pub(crate) struct Recorded {
     pub(crate) token: u64,
     pub(crate) result: String,
     pub(crate) retention: Option<Duration>,
-    /// The start of the period that the record had.
+    /// The start of the record's period when the result was recorded.
     pub(crate) period: Option<WallTime>,
     pub(crate) from: Time,
-    /// When it ceased to be the record's current result.
+    /// When it stopped being the record's current result.
     pub(crate) until: Option<Time>,
-    /// When it left the record. After its period, it stays as the last success.
+    /// When it left the record. Once its period is over, a result stays on as the last success.
     pub(crate) gone: Option<Time>,
 }
 
-/// The entry of a run, and how things stood when that was written.
+/// A run's entry, with the state of its key when the entry was written.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TrackedRun {
     pub(crate) entered: Time,
@@ -73,25 +73,25 @@ pub(crate) struct TrackedRun {
 /// What a run is told when it begins.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunFacts {
-    /// The start of its period.
+    /// The start of the run's period.
     pub(crate) period: Option<WallTime>,
     pub(crate) missed_periods: u32,
     pub(crate) failed_attempts: u32,
 }
 
-/// An attempt that has gone wrong.
+/// A failed attempt.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Failure {
-    /// When its entry left the record.
+    /// When the attempt's entry left the record, in true time.
     pub(crate) at: Time,
-    /// The same, as the history dates it.
+    /// The same moment, as timestamped in the record's history.
     pub(crate) date: WallTime,
 }
 
-/// What a call for the work of a key has beyond one for a plain hold.
+/// The extra state of a call for a key's work, which a plain hold doesn't have.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WorkCall {
     pub(crate) limits: AttemptLimits,
-    /// The wall clock of its host when it began.
+    /// The host's wall time when the call began.
     pub(crate) host_time: WallTime,
 }

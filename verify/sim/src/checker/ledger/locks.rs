@@ -1,4 +1,4 @@
-//! The locks, and every acquisition that the store has seen in their records.
+//! The checker's state for each lock, including every acquisition that has been in its record.
 
 use std::collections::BTreeMap;
 
@@ -11,46 +11,46 @@ use super::keys::TrackedWork;
 use super::users::HandoffGroup;
 use crate::clock::Time;
 
-/// A lock, or work that runs once, as the checker tracks it.
+/// A lock or a run-once key, as the checker tracks it.
 #[derive(Debug)]
 pub(crate) struct TrackedLock {
     pub(crate) kind: Kind,
     pub(crate) key: String,
     pub(crate) record: Option<Record>,
-    /// When a write last showed a sign of life: an acquisition, a renewal or a release.
+    /// The time of the last write that showed a sign of life: an acquisition, renewal or release.
     pub(crate) used: Time,
     /// Every acquisition that was ever in the record.
     pub(crate) acquisitions: BTreeMap<HolderId, Acquisition>,
     pub(crate) highest: u64,
     /// The largest token of any trusted guard.
     pub(crate) highest_trusted: u64,
-    /// Time of the last deletion of its record.
+    /// When the record was last deleted.
     pub(crate) deleted: Option<Time>,
-    /// Whether pruners have deleted it. No person does in the same run.
+    /// Whether a pruner has deleted the record. No run has both pruning and deletions by hand.
     pub(crate) was_pruned: bool,
-    /// The entries that its last late creation has brought.
+    /// The entries that the most recent late create brought with it.
     pub(crate) late_entries: Vec<HolderId>,
     pub(crate) recording: Recording,
-    /// What has become of its work, if it is a key.
+    /// The state of the work, if this is a key.
     pub(crate) work: TrackedWork,
-    /// Whether its history need not be that of a lock: several users may hold it, or its record was
-    /// deleted or broken while held.
+    /// Whether to skip the linearizability check, because several users may hold this lock at once,
+    /// or because its record was deleted or broken while held.
     pub(crate) history_unchecked: bool,
-    /// Whether the checker polls its guards, because they may follow a ticket.
+    /// Whether the checker polls this lock's guards, because they may be under a ticket.
     pub(crate) is_polled: bool,
-    /// The largest limit that its record has had.
+    /// The largest limit that the record has ever had.
     pub(crate) largest_limit: u32,
     pub(crate) quorum_role: QuorumRole,
-    /// Where an operator has let its queue start, which puts earlier tickets out of it.
+    /// The start of the queue, as set by an operator. Earlier tickets are no longer in the queue.
     pub(crate) emptied_until: Option<WallTime>,
-    /// By process.
+    /// Write counts for each process.
     pub(crate) races: BTreeMap<usize, Races>,
 }
 
-/// The writes of one process for the record of one lock.
+/// Counts one process's writes to one lock's record.
 #[derive(Debug, Default)]
 pub(crate) struct Races {
-    /// How many have been refused, have had a fault, or are on their way.
+    /// How many writes were rejected, had a fault, or are still in flight.
     pub(crate) not_won: u32,
     pub(crate) last_sent: Time,
     pub(crate) priority_tickets: u32,
@@ -80,7 +80,7 @@ impl TrackedLock {
         }
     }
 
-    /// Whether `acquisition` was in the record at its last deletion.
+    /// Whether `acquisition` was in the record when the record was last deleted.
     pub(crate) fn was_deleted_with(&self, acquisition: &Acquisition) -> bool {
         self.deleted.is_some() && acquisition.left == self.deleted
     }
@@ -92,44 +92,44 @@ pub(crate) struct Acquisition {
     pub(crate) sent: Time,
     pub(crate) applied: Time,
     pub(crate) left: Option<Time>,
-    /// How it ended, if the author of that write proves it.
+    /// How the hold ended, if that follows from who removed the entry.
     pub(crate) ended: Option<EndReason>,
     pub(crate) call: Option<usize>,
     pub(crate) token: u64,
-    /// The ticket that it is under, or was under when it left.
+    /// The ticket that the entry is under, or was under when it left the record.
     pub(crate) ticket: Option<HolderId>,
-    /// Whether others may have written it for a waiter, who learns of that by a poll.
+    /// Whether another process may have written the entry for a waiter, which finds out by polling.
     pub(crate) is_admitted: bool,
-    /// Since this time its holder may be wrong about it, because its lease was broken or its record
-    /// deleted.
+    /// When the lease was broken or its record deleted. From then on the holder is *excused*: it
+    /// may wrongly believe that it still holds the lock.
     pub(crate) excused: Option<Time>,
-    /// Its hand-offs inside a process.
+    /// Set if the lease can be handed off within its process.
     pub(crate) handoff: Option<HandoffLease>,
 }
 
-/// Role of a lock in a lock over several stores.
+/// A tracked lock's role in a quorum lock, which spans several stores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum QuorumRole {
-    /// None.
+    /// Not part of a quorum lock.
     #[default]
     None,
-    /// The quorum lock, which has no record of its own.
+    /// The quorum lock itself, which has no record of its own.
     Lock,
-    /// Its record on one store.
+    /// The quorum lock's record in one store.
     Member,
 }
 
-/// A lease that is handed on.
+/// A lease that is handed off between users in one process.
 #[derive(Clone, Debug)]
 pub(crate) struct HandoffLease {
     pub(crate) group: HandoffGroup,
     /// The largest token that a write has reserved.
     pub(crate) reserved: u64,
-    /// Time at which its first holder got it.
+    /// When the first holder acquired the lease.
     pub(crate) began: Option<Time>,
-    /// Time at which its last holder left it.
+    /// When the most recent holder left the lease.
     pub(crate) left: Option<Time>,
-    /// Whether it was lost. A lost lease is not released.
+    /// Whether the lease was lost. A lost lease isn't released.
     pub(crate) lost: bool,
 }
 

@@ -1,10 +1,10 @@
-//! The rows of the fenced table.
+//! The checker's state for the fenced table.
 
 use std::collections::BTreeSet;
 
 pub(crate) type Row = u64;
 
-/// The table, as the store has it and as users see it.
+/// The table's contents in the store, and what users have been told about their writes.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     pub(crate) rows: Vec<Row>,

@@ -1,4 +1,4 @@
-//! The tickets on the store, and who has written them.
+//! The checker's state for each ticket in the store, including who wrote it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::host::{Host, State};
 #[derive(Debug, Default)]
 pub(crate) struct Tickets {
     pub(crate) all: BTreeMap<HolderId, TrackedTicket>,
-    /// The acquisitions that an operator has broken, in their record or in their ticket.
+    /// The acquisitions that an operator has marked as broken, in either the record or the ticket.
     pub(crate) marked: BTreeSet<HolderId>,
     /// Whether an event since the last poll may affect guards under tickets.
     pub(crate) poll_pending: bool,
 }
 
-/// The write that has opened or renewed a ticket.
+/// The write that opened or renewed a ticket.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Renewal {
     pub(crate) sent: Time,
@@ -33,49 +33,49 @@ impl Tickets {
         self.poll_pending = true;
     }
 
-    /// Whether the ticket has ended on the store, or never was there.
+    /// Whether the ticket has ended in the store, or never existed.
     pub(crate) fn is_over(&self, ticket: HolderId) -> bool {
         self.all.get(&ticket).is_none_or(|tracked| tracked.is_over())
     }
 
-    /// When its owner sent the creation of the ticket.
+    /// Returns when the ticket's owner sent the request to create it.
     pub(crate) fn opened(&self, ticket: HolderId) -> Option<Time> {
         self.all.get(&ticket).map(|tracked| tracked.sent)
     }
 
-    /// When the ticket's record was deleted, if it is gone.
+    /// Returns when the ticket's record was deleted, if it's gone.
     pub(crate) fn deleted_at(&self, ticket: HolderId) -> Option<Time> {
         self.all.get(&ticket).filter(|tracked| tracked.deleted)?.ended_at
     }
 
-    /// Whether its record has been deleted, or released by its owner.
+    /// Whether the ticket's record has been deleted, or released by its owner.
     pub(crate) fn was_deleted(&self, ticket: HolderId) -> bool {
         self.all.get(&ticket).is_some_and(|tracked| {
             tracked.deleted || tracked.is_copy || (tracked.is_over() && !tracked.has_expired)
         })
     }
 
-    /// Whether a contender has ended it.
+    /// Whether a contender has ended the ticket as expired.
     pub(crate) fn has_expired(&self, ticket: HolderId) -> bool {
         self.all.get(&ticket).is_some_and(|tracked| tracked.has_expired)
     }
 
-    /// Whether a late write has brought its record back.
+    /// Whether a late write has recreated the ticket's record.
     pub(crate) fn is_copy(&self, ticket: HolderId) -> bool {
         self.all.get(&ticket).is_some_and(|tracked| tracked.is_copy)
     }
 
-    /// Time of the last renewal of an open ticket.
+    /// Returns when the ticket was last renewed, if it's still open.
     pub(crate) fn renewed(&self, ticket: HolderId) -> Option<Time> {
         self.all.get(&ticket).filter(|tracked| !tracked.is_over()).map(|tracked| tracked.renewed)
     }
 
-    /// The last renewal of a ticket, which may have ended since.
+    /// Returns the ticket's last renewal, even if the ticket has since ended.
     pub(crate) fn last_renewal(&self, ticket: HolderId) -> Renewal {
         self.all.get(&ticket).map(|tracked| tracked.last_renewal).unwrap_or_default()
     }
 
-    /// The longest TTL with which a ticket was opened or renewed.
+    /// Returns the longest TTL that the ticket was opened or renewed with.
     pub(crate) fn ttl(&self, ticket: HolderId) -> Duration {
         self.all.get(&ticket).map(|tracked| tracked.ttl).unwrap_or_default()
     }
@@ -106,48 +106,50 @@ pub(crate) struct TrackedTicket {
     pub(crate) lock: usize,
     pub(crate) process: usize,
     pub(crate) incarnation: u32,
-    /// Whether an operator took it, whose store is never shut down.
+    /// Whether the ticket belongs to an operator. An operator's store is never shut down.
     pub(crate) is_operators: bool,
-    /// The call that took it. `None` for a priority ticket, and for a call of a group that shares
-    /// its leases.
+    /// The call that took the ticket. `None` for a priority ticket, or if the call belongs to a
+    /// hand-off group.
     pub(crate) call: Option<usize>,
-    /// When its creation was sent, and when that was applied.
+    /// When the create request was sent. `created` is when it was applied.
     pub(crate) sent: Time,
     pub(crate) created: Time,
-    /// When it had its first turn.
+    /// When the ticket had its first turn.
     pub(crate) served: Option<Time>,
-    /// How many writes have let later callers go first.
+    /// How many writes have let a later caller overtake this ticket.
     pub(crate) passes: u32,
-    /// The first of the checks in a row at which nothing needed it.
+    /// The first of the consecutive checks that have found the ticket unneeded.
     pub(crate) unneeded_since: Option<Time>,
-    /// Whether its owner has tried to delete it. The calls of a group share their tickets, so nothing
-    /// else shows that a later call does not need this one.
+    /// Whether the owner has tried to delete the ticket. Calls in a hand-off group share tickets,
+    /// so this is the only sign that a later call doesn't need this one.
     pub(crate) is_given_up: bool,
-    /// Whether its lease is in the record.
+    /// Whether the ticket's record contains its lease.
     pub(crate) is_open: bool,
-    /// Its lease, as it was last in the record.
+    /// The ticket's lease, as last seen in its record.
     pub(crate) lease: Option<HolderEntry>,
-    /// The longest TTL of that lease.
+    /// The longest TTL that the lease has had.
     pub(crate) ttl: Duration,
-    /// Time of its owner's last write.
+    /// When the owner last wrote the ticket.
     pub(crate) renewed: Time,
     pub(crate) last_renewal: Renewal,
-    /// Whether a lock's record names it, so that others rely on it.
+    /// Whether a lock's record names the ticket, so that other processes rely on it.
     pub(crate) named: bool,
-    /// Whether its record is deleted.
+    /// Whether the ticket's record has been deleted.
     pub(crate) deleted: bool,
-    /// When it was ended or deleted. Others may remember that, even if a late write brings it back.
+    /// When the ticket was ended or deleted. Other processes may remember that, even if a late
+    /// write recreates it.
     pub(crate) ended_at: Option<Time>,
-    /// Whether it was ended because it had expired.
+    /// Whether the ticket was ended because it had expired.
     pub(crate) has_expired: bool,
-    /// Whether its record is only a late duplicate of its creation. A late duplicate of its
-    /// deletion may remove that: the guarantees do not rule out late writes, and all entries under
-    /// the ticket have ended with it before.
+    /// Whether the ticket's record exists only because a duplicate of its create arrived late. A
+    /// late duplicate of its delete may remove it again. That's allowed: the guarantees don't rule
+    /// out late writes, and every entry under the ticket ended when the original did.
     pub(crate) is_copy: bool,
 }
 
 impl TrackedTicket {
-    /// Until a record names it, nobody relies on its end, and its creation may be tried again.
+    /// Whether the ticket has ended. The end is final only once a lock's record names the ticket.
+    /// Until then nothing relies on it, and the create may be retried.
     pub(crate) fn is_over(&self) -> bool {
         !self.is_open || self.is_copy || (self.named && self.ended_at.is_some())
     }

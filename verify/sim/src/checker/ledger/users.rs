@@ -1,4 +1,4 @@
-//! The calls and guards of users, and the authors of writes.
+//! The checker's state for users' calls and guards, and for the sender of each write.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::keys::WorkCall;
 use crate::clock::Time;
 use crate::plan::faults::breaks_now;
 
-/// One call that acquires a lock.
+/// One call that tries to acquire a lock.
 #[derive(Debug)]
 pub(crate) struct TrackedCall {
     pub(crate) lock: usize,
@@ -19,14 +19,14 @@ pub(crate) struct TrackedCall {
     pub(crate) incarnation: u32,
     pub(crate) user: usize,
     pub(crate) mode: Mode,
-    /// The same call's number for the other lock, if it acquires two.
+    /// If the call acquires two locks, its call number for the other lock.
     pub(crate) with: Option<usize>,
-    /// Whether a hold limit applies. A lock that is lost to its limit expires instead of being
+    /// Whether a hold limit applies. A lease that is lost to this limit expires instead of being
     /// released.
     pub(crate) limited: bool,
-    /// The group that it shares a lease with.
+    /// The hand-off group that the call shares a lease with.
     pub(crate) group: Option<HandoffGroup>,
-    /// Set if it asks for the work of a key.
+    /// Set if the call asks to run a key's work.
     pub(crate) work: Option<WorkCall>,
     pub(crate) began: Time,
     pub(crate) state: CallState,
@@ -49,16 +49,16 @@ pub(crate) enum Mode {
     Once,
     /// `acquire_timeout`.
     Until,
-    /// `acquire`, dropped before it ends.
+    /// `acquire`, with the future dropped before it completes.
     Dropped,
 }
 
-/// Result of a call that acquires nothing.
+/// The outcome of a call that didn't acquire anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// Another user holds the lock.
     Held,
-    /// The work is done.
+    /// The work is already done.
     Done,
     /// The work may not run, for a reason that the checker has confirmed.
     Refused,
@@ -77,12 +77,12 @@ impl Outcome {
     }
 }
 
-/// The call behind an acquisition.
+/// Returns the number of the call that made an acquisition, parsed from its owner label.
 pub(crate) fn call_of(owner: &Owner) -> Option<usize> {
     owner.label.strip_prefix('c').and_then(|number| number.parse().ok())
 }
 
-/// The users of one opened store. They share leases.
+/// The users of one opened store, who can hand leases off to each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HandoffGroup {
     pub(crate) process: usize,
@@ -91,8 +91,8 @@ pub(crate) struct HandoffGroup {
 }
 
 impl HandoffGroup {
-    /// Owner label in the record. All users of the group have the same, because hand-offs need
-    /// equal owners.
+    /// Returns the owner label for the record. All users in a group have the same label, because a
+    /// hand-off requires equal owners.
     pub(crate) fn label(self) -> String {
         format!("s{}.{}.{}", self.process, self.incarnation, self.handle)
     }
@@ -106,60 +106,63 @@ impl HandoffGroup {
     }
 }
 
-/// One guard.
+/// A guard, as the checker tracks it.
 #[derive(Debug)]
 pub(crate) struct TrackedGuard {
     pub(crate) lock: usize,
     pub(crate) process: usize,
     pub(crate) user: usize,
     pub(crate) id: HolderId,
-    /// When its holder got it. An entry that came into the record later is not its own.
+    /// When the holder received the guard. An entry that joined the record later isn't this
+    /// guard's.
     pub(crate) began: Time,
     pub(crate) ttl: Duration,
     pub(crate) observer: Observer,
     pub(crate) status: LeaseStatus,
     /// Whether the guard has ended.
     pub(crate) over: bool,
-    /// Whether it has ever reported that it is not held.
+    /// Whether the guard has ever reported that it isn't held.
     pub(crate) said_lost: bool,
-    /// Whether its holder has begun to release it.
+    /// Whether the holder has started to release the lock.
     pub(crate) releasing: bool,
-    /// Whether its holder has marked it as failed.
+    /// Whether the holder has marked the guard as failed.
     pub(crate) has_failed: bool,
     pub(crate) last_check: usize,
-    /// The share of the lock that its holder relies on.
+    /// The share of the lock that the holder relies on.
     pub(crate) claim: Claim,
-    /// Whether its holder waits for the result of a downgrade.
+    /// Whether the holder is waiting for the result of a downgrade.
     pub(crate) busy: bool,
-    /// Token of a guard whose lease was handed on.
+    /// The guard's token, if its lease is shared by hand-off.
     pub(crate) handoff_token: Option<u64>,
 }
 
 /// How the checker follows the status of a guard.
 #[derive(Debug)]
 pub(crate) enum Observer {
-    /// The library updates this watch, and the checker takes each change from it.
+    /// The library updates this watch, and the checker reads each change from it.
     Watch(LeaseWatch),
     /// A guard under a ticket follows the ticket's lease, so the checker polls its status.
     Polled(Arc<LeaseWatch>),
 }
 
-/// Author of a write.
+/// The sender of a write.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Writer {
     pub(crate) process: usize,
     pub(crate) incarnation: u32,
-    /// Whether it is an operator, who breaks leases.
+    /// Whether the sender is an operator, who breaks leases.
     pub(crate) operator: bool,
-    /// When it sent the write.
+    /// When the write was sent.
     pub(crate) sent: Time,
 }
 
 impl Writer {
-    /// Whether it may remove this entry while its holder trusts it. Guarantee 1 in `docs/concepts/guarantees.md` makes
-    /// an exception where "the lock is free at once", as with `--now` or "a lease that nothing renews".
+    /// Whether this writer may remove `lease` while its holder still trusts it.
+    ///
+    /// Guarantee 1 in `docs/concepts/guarantees.md` makes an exception for a break that frees the
+    /// lock immediately, such as one with `--now`, or one of a lease that nothing renews.
     pub(crate) fn may_free(self, lease: &HolderEntry) -> bool {
-        // The write by which a waiter leaves its ticket comes before its hold.
+        // Don't count the write by which a waiter leaves its ticket: it comes before the hold.
         let has_renewed = lease.renewals > lease.first_renewals.unwrap_or(0);
         let is_renewed = lease.ticket.is_some() || lease.renews_at.is_some() || has_renewed;
         self.operator && (breaks_now(self.process) || !is_renewed)
