@@ -1,6 +1,6 @@
-//! What the programs of this package share.
+//! Code shared by this package's binaries.
 
-// We include the files instead of depending on their crate, whose other modules need the internals
-// of today's library. `crowds` must also build with the library of an older commit.
+// Include the files by path instead of depending on their crate. That crate's other modules need
+// the current library's internals, but `crowds` must also build against older commits.
 #[path = "../tests/support/src/bucket/mod.rs"]
 pub mod bucket;

@@ -1,22 +1,28 @@
 #!/usr/bin/env bash
-# Compares leaselock with Redis, Redlock, etcd, ZooKeeper, PostgreSQL, a naive lock and the raw requests of
-# its stores. Updates the comparison in docs/internals/performance.md, and leaves the rest of that page. All servers run
-# on the loopback interface, and stop at the end.
-#   benches/run.sh                    all scenarios, about 20 minutes
-#   benches/run.sh --quick            a trial of up to 5 minutes, reported in target/benches/trial
-#   benches/run.sh --only handoff     one scenario, also reported there: cycle many_locks one_lock processes
-#                                     handoff takeover held latency contention throttled shared in_memory
-#   benches/run.sh --update handoff   one scenario, whose results replace those in docs/internals/performance.md
+# Compares leaselock with Redis, Redlock, etcd, ZooKeeper, PostgreSQL, a naive lock and raw requests to its stores.
+# Updates the comparison in docs/internals/performance.md, leaving the rest of the page unchanged. All servers listen
+# on the loopback interface, and are stopped at the end.
+#
+#   benches/run.sh                    run all scenarios (about 20 minutes)
+#   benches/run.sh --quick            do a trial run (up to 5 minutes), and report in target/benches/trial
+#   benches/run.sh --only handoff     run one scenario, and report in target/benches/trial
+#   benches/run.sh --update handoff   run one scenario, and replace its results in docs/internals/performance.md
 #   benches/run.sh --competitor redis --competitor leaselock:file
-#                                     some competitors, by their names in benches/peers/competitor.rs
-#   benches/run.sh --report           the report again, from docs/internals/benchmarks/results.json
-#   benches/run.sh crowds --help      another measurement: crowds of processes in virtual time, without servers
-#   benches/run.sh speed --help       the same for steady traffic and slow requests
+#                                     run only these competitors, as named in benches/peers/competitor.rs
+#   benches/run.sh --report           regenerate the report from docs/internals/benchmarks/results.json
+#
+# The scenarios are: cycle many_locks one_lock processes handoff takeover held latency contention throttled shared
+# in_memory. `held` and the scenarios from `latency` on need no lock server. --only and --update may be repeated.
+#
+# Other benchmarks:
+#
+#   benches/run.sh crowds --help      simulate crowds of processes in virtual time, without servers
+#   benches/run.sh speed --help       simulate steady traffic and slow requests in the same way
 #   benches/run.sh speed --baseline COMMIT
-#                                     compares this library with that of another commit, as `crowds` can too
-#   benches/run.sh node               the Node.js package beside its peers; benches/node/run.sh has the options
-# --only and --update may be repeated. The scenarios from `latency` on, and `held`, need no lock server.
-# Needs: Rust (rustup), Python 3 with venv, npm. As root on Debian, it installs the rest.
+#                                     compare with the library from another commit (`crowds` supports this too)
+#   benches/run.sh node               compare the Node.js package with its peers; see benches/node/run.sh for options
+#
+# Needs Rust (rustup), Python 3 with venv, and npm. When run as root on Debian, it installs everything else.
 set -euo pipefail
 [[ ${1-} != node ]] || exec "$(dirname "$0")/node/run.sh" "${@:2}"
 cd "$(dirname "$0")/.."
@@ -55,12 +61,12 @@ done
 mkdir -p target/benches "$docs/benchmarks"
 [[ $docs == docs/internals ]] || cp docs/internals/performance.md "$docs/"
 work=$(mktemp -d "$PWD/target/benches/work.XXXXXX")
-# The user of PostgreSQL needs access.
+# The postgres user needs access to this directory.
 chmod 755 "$work"
 # shellcheck source-path=SCRIPTDIR source=servers.sh
 . benches/servers.sh
 
-# The run starts its own emulators: load from other users would change the results.
+# Start private emulators, because load from other users would skew the results.
 export LEASELOCK_LOCALSTACK_DIR=$work/localstack
 stop() {
   trap - EXIT INT TERM
@@ -77,7 +83,7 @@ features=peers
 ((!needs_servers)) || features=servers
 cargo build -q --release --bin peers --features "$features" --manifest-path benches/Cargo.toml \
   --target-dir target/benches/cargo
-# We run a copy, so that a later build cannot replace it.
+# Run a copy of the binary, so that a later build can't replace it.
 peers=$work/peers
 cp target/benches/cargo/release/peers "$peers"
 

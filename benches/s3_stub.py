@@ -1,6 +1,6 @@
-"""A bucket in memory that speaks as much of S3 as leaselock needs, and counts its requests.
+"""An in-memory bucket that implements just enough of S3 for leaselock, and counts requests.
 
-Unlike an emulator, it can be given a year of records in a second. It checks no signatures.
+Unlike an emulator, it can be loaded with a year's worth of records in a second. It doesn't check signatures.
 """
 
 import bisect
@@ -30,7 +30,7 @@ class Object:
 
 
 class S3Stub(ThreadingHTTPServer):
-    """Serves the bucket at `url` within a `with` block."""
+    """A context manager that serves the bucket at `url`."""
 
     request_queue_size = 4096
 
@@ -41,9 +41,9 @@ class S3Stub(ThreadingHTTPServer):
         self.url = f"s3://bucket?aws_endpoint={self.endpoint}&aws_allow_http=true&{credentials}"
         self.lock = threading.Lock()
         self.objects, self.sorted_keys = {}, []
-        #: The requests by their method, with "LIST" for a page of a listing.
+        #: Request counts by method. Each page of a listing counts as one "LIST".
         self.requests = collections.Counter()
-        #: Those of the bodies, in both directions.
+        #: Total size of all request and response bodies.
         self.bytes = 0
 
     def __enter__(self):
@@ -60,7 +60,7 @@ class S3Stub(ThreadingHTTPServer):
             self.bytes = 0
 
     def add_old_copies(self, model, keys):
-        """Copies the object at `model` to all `keys`, as if that had been done once a second until an hour ago."""
+        """Copies the object at `model` to all `keys`, with timestamps one second apart that end an hour ago."""
         with self.lock:
             start = time.time() - 3600 - len(keys)
             for number, key in enumerate(keys):
@@ -87,7 +87,7 @@ class S3Stub(ThreadingHTTPServer):
         return f"<ListBucketResult>{''.join(parts)}</ListBucketResult>".encode()
 
     def respond(self, method, key, headers, body):
-        """Returns the status, the headers and the body of the response to a request about one object."""
+        """Handles a request for a single object, and returns the response's status, headers and body."""
         old = self.objects.get(key)
         if old is None and (method in ("GET", "HEAD") or "If-Match" in headers):
             return 404, {}, b"<Error><Code>NoSuchKey</Code></Error>"
@@ -126,7 +126,7 @@ class Handler(BaseHTTPRequestHandler):
             stub.requests[self.command if key else "LIST"] += 1
             stub.bytes += len(received) + len(body)
 
-        # The client hangs up if it no longer needs the response.
+        # The client disconnects if it no longer needs the response.
         with contextlib.suppress(ConnectionError):
             self.send_response(status)
             for name, value in {**headers, "Content-Length": len(body)}.items():

@@ -1,12 +1,12 @@
 # shellcheck shell=bash disable=SC2154
-# Starts and stops the servers of the comparison, on the loopback interface. The script that sources this file
-# sets $work, the directory of the servers.
+# Starts and stops the servers used in the comparison, on the loopback interface. The script that sources this file must
+# set $work to the servers' working directory.
 
 ready_seconds=60
 redlock_servers=5
 server_pids=()
 
-# The programs of the newest installed PostgreSQL.
+# Prints the bin directory of the newest installed PostgreSQL.
 postgres_bin() {
   local bins=(/usr/lib/postgresql/*/bin)
   [[ -x ${bins[-1]}/postgres ]] && echo "${bins[-1]}"
@@ -18,7 +18,7 @@ install_servers() {
   command -v etcd >/dev/null || missing+=(etcd-server)
   [[ -e /usr/share/java/zookeeper.jar ]] || missing+=(zookeeper)
   postgres_bin >/dev/null || missing+=(postgresql)
-  # For the client of etcd, which is generated from the protocol's definition.
+  # The etcd client is generated from protobuf definitions.
   command -v protoc >/dev/null || missing+=(protobuf-compiler)
   [[ -e /usr/include/google/protobuf/descriptor.proto ]] || missing+=(libprotobuf-dev)
   [[ ${#missing[@]} -gt 0 ]] || return 0
@@ -39,7 +39,7 @@ launch() { # server command…
   server_pids+=("$!")
 }
 
-# Waits until a command succeeds. Fails if the server that was launched last ends before that.
+# Retries a command until it succeeds. Fails if the most recently launched server exits first.
 await_ready() { # server command…
   local server=$1 pid=${server_pids[-1]} end=$((SECONDS + ready_seconds))
   shift
@@ -55,7 +55,7 @@ await_ready() { # server command…
 stop_servers() {
   local pid i
   for pid in "${server_pids[@]}"; do
-    # SIGINT after SIGTERM: PostgreSQL then does not wait for its clients.
+    # Follow SIGTERM with SIGINT, so that PostgreSQL doesn't wait for its clients.
     kill -TERM -- "-$pid" 2>/dev/null || true
     kill -INT -- "-$pid" 2>/dev/null || true
   done
@@ -71,7 +71,7 @@ stop_servers() {
 
 start_redis() { # name port
   mkdir -p "$work/$1"
-  # Without persistence: a restart of the server deletes all locks.
+  # Persistence is off, so restarting the server would delete all locks.
   launch "$1" redis-server --port "$2" --bind 127.0.0.1 --dir "$work/$1" --save "" --appendonly no
   await_ready "$1" redis-cli -h 127.0.0.1 -p "$2" ping
 }
@@ -109,7 +109,7 @@ start_postgres() { # port
   bin=$(postgres_bin)
   mkdir -p "$data"
   if [[ $(id -u) == 0 ]]; then
-    # PostgreSQL does not run as root.
+    # PostgreSQL refuses to run as root.
     as=(setpriv --reuid postgres --regid postgres --clear-groups)
     "${as[@]}" test -x "$data" 2>/dev/null || {
       data=$(mktemp -d)
@@ -147,20 +147,21 @@ start_servers() {
   export PEERS_POSTGRES="host=127.0.0.1 port=${ports[4]} user=peers dbname=postgres"
 }
 
-# Starts a proxy that makes ministack as distant as a cloud, as the store `delayed-NAME`.
+# Starts a proxy that adds cloud-like latency to ministack, and exposes it as the store `delayed-NAME`.
 start_proxy() { # program name [option…]
   local name=$2 upstream address url
   upstream=$(sed -n 's|.*aws_endpoint=http://\([0-9.:]*\).*|\1|p' <<<"$LEASELOCK_TEST_MINISTACK")
-  # The proxy ends when its standard input does.
+  # The proxy exits when its stdin is closed, so `sleep` holds the pipe open.
   launch "delayed-$name" bash -c 'sleep infinity | "$@"' - "$1" --upstream "$upstream" "${@:3}"
   await_ready "delayed-$name" grep -q '^listening on ' "$work/delayed-$name.log"
   address=$(sed -n 's/^listening on //p' "$work/delayed-$name.log")
   url=${LEASELOCK_TEST_MINISTACK/"$upstream"/$address}
-  # Peers may delete in bulk, and such a path does not name the objects, whose writes are limited.
+  # Disable bulk deletes, which peers might use. Writes are rate-limited per object, and a bulk delete's URL path
+  # doesn't name the objects.
   export "PEERS_DELAYED_${name^^}=$url&aws_disable_bulk_delete=true"
 }
 
-# Exports the versions of the servers as PEERS_VERSION_* variables.
+# Exports the server versions as PEERS_VERSION_* variables.
 export_versions() {
   export PEERS_VERSION_REDIS PEERS_VERSION_ETCD PEERS_VERSION_ZOOKEEPER PEERS_VERSION_POSTGRESQL
   export PEERS_VERSION_JAVA PEERS_VERSION_RUST PEERS_VERSION_EMULATORS

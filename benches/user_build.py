@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""Measures what the Rust library adds to a user's release build after each edit, and the processor time of a payment.
+"""Measures what the Rust library adds to a user's release build after each edit, and the CPU time of a payment.
 
     benches/user_build.py [CHECKOUT]
 
-It makes a crate in `target/user-build` that depends on CHECKOUT, with one short program for each tool. To compare two
-versions, run it once for each. The first run also builds the dependencies, which takes minutes and is not counted.
+Creates a crate in `target/user-build` that depends on CHECKOUT, with one short program per tool. To compare two
+versions, run the script once for each. The first run also builds the dependencies, which takes minutes but isn't
+counted.
 """
 
 import argparse
@@ -61,7 +62,7 @@ WORK = {
 
 
 def processor_time(*command):
-    """The seconds that `command` and its children compute."""
+    """Runs `command`, and returns the CPU seconds used by it and its children."""
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
     subprocess.run(command, cwd=CRATE, check=True)
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -80,7 +81,7 @@ def main():
     (CRATE / "src" / "bin").mkdir(parents=True, exist_ok=True)
     (CRATE / "Cargo.toml").write_text(MANIFEST.format(checkout=checkout))
     shutil.copy(checkout / "Cargo.lock", CRATE)
-    # Building this empty library builds all dependencies.
+    # Build an empty library first, to compile all the dependencies.
     (CRATE / "src" / "lib.rs").write_text("")
     build("--lib")
 

@@ -1,10 +1,14 @@
 #!/usr/bin/env bash
-# adlfs 2026.8.0: if Azure refuses one request of `move`, the call can delete its source without a copy, and succeed.
+# adlfs 2026.8.0: if Azure rejects one of its requests, `move` can delete the source without copying it, and still
+# succeed.
 #
-# Expected: an error, or the file at its new name.
-# Seen on 2027-01-03: adlfs takes a file for a directory if a look-up fails, and `move` treats directories differently.
-# The target keeps its old content, and the source is either gone or has landed below the target. Here each request gets
-# a 403 in turn, as from a credential that has just expired. `cp_file` and `rm_file` report it. Needs Node.js with npm.
+# Expected: either an error, or the file under its new name.
+# Seen on 2027-01-03: when a lookup fails, adlfs mistakes the file for a directory, which `move` handles differently.
+# The target keeps its old content, and the source is either lost or ends up under the target. `cp_file` and `rm_file`
+# do report the error.
+#
+# This script fails each request in turn with a 403, as a credential that had just expired would. Needs Node.js with
+# npm.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# @aws-sdk/lib-storage 3.1193.0: an upload that has been aborted, and has rejected with AbortError, is sent again.
+# @aws-sdk/lib-storage 3.1193.0: an aborted upload is retried, even after it has rejected with AbortError.
 #
-# Expected: a request that is on its way may still arrive, but no new one starts after the abort.
-# Seen on 2026-12-30: `Upload` does not pass its signal to the client, whose retries go on. Here the first attempt gets
-# a 503 after the abort, and the retry overwrites what the next holder of a lock has written meanwhile.
-# A plain PutObjectCommand with `abortSignal` does stop. Needs Node.js with npm.
+# Expected: a request that is already in flight may still arrive, but no new request starts after the abort.
+# Seen on 2026-12-30: `Upload` doesn't pass its abort signal to the client, so the client keeps retrying. A plain
+# PutObjectCommand with `abortSignal` does stop.
+#
+# In this script, the first attempt gets a 503 after the abort, and the retry overwrites what the next lock holder has
+# written in the meantime. Needs Node.js with npm.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

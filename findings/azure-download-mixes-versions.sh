@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
-# @azure/storage-blob 12.32.0: `downloadToBuffer` returns a mixture of two versions of a blob, and no error.
+# @azure/storage-blob 12.32.0: `downloadToBuffer` returns a mix of two versions of a blob, without an error.
 #
-# Expected: a blob is replaced atomically, so a reader gets the old one, the new one, or an error.
-# Seen on 2026-12-30: the client reads a blob in blocks, by default of 4 MiB, and does not tie them to one ETag.
-# A lock among the writers does not help. The reader has to pass `conditions: { ifMatch }` itself. Needs Node.js with npm.
+# Expected: blobs are replaced atomically, so a reader gets the old version, the new version or an error.
+# Seen on 2026-12-30: the client downloads a blob in blocks (4 MiB by default), and doesn't pin them to one ETag. A lock
+# between the writers doesn't help. The reader has to pass `conditions: { ifMatch }` itself.
+#
+# Needs Node.js with npm.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

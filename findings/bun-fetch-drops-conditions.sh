@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
 # Bun 1.5.0: `fetch` with an s3:// URL silently drops If-None-Match and If-Match, so every writer wins.
 #
-# Expected: the header reaches the store, which refuses the write with 412, or Bun refuses the header.
-# Seen on 2026-12-30, also on MinIO: the store gets an unconditional PUT, and `fetch` returns 200. The same call with a
-# presigned URL keeps the condition. Needs Node.js with npm.
+# Expected: either the header reaches the store, which rejects the write with 412, or Bun rejects the header.
+# Seen on 2026-12-30, also on MinIO: the store receives an unconditional PUT, and `fetch` returns 200. The same call
+# with a presigned URL keeps the condition.
+#
+# Needs Node.js with npm.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# Bun 1.5.0: an upload to S3 that is cancelled half-way replaces the object, and reports success.
+# Bun 1.5.0: an S3 upload that is cancelled halfway still replaces the object, and reports success.
 #
-# Expected: the old object stays, as it does when the stream that is being uploaded fails.
-# Seen on 2026-12-30, also on MinIO: `writer.end(error)` publishes the half that was written. `fetch` with an s3:// URL
-# looks at its signal only at the start. After an abort it reads the rest of the body, sends it, and returns 200.
-# So the signal of a lost lock does not stop the write. Needs Node.js with npm.
+# Expected: the old object is kept, as it is when the stream being uploaded fails.
+# Seen on 2026-12-30, also on MinIO: `writer.end(error)` publishes the half that was already written. `fetch` with an
+# s3:// URL checks its abort signal only at the start. After an abort, it reads the rest of the body, sends it and
+# returns 200. A signal that fires when a lock is lost therefore doesn't stop the write.
+#
+# Needs Node.js with npm.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# cloudpathlib 0.26.0: `replace` and `rename` delete their target, even if their source does not exist.
+# cloudpathlib 0.26.0: `replace` and `rename` delete the target even if the source doesn't exist.
 #
-# Expected: as in pathlib, whose interface this is, the call fails and the target stays.
-# Seen on 2027-01-03: the target is deleted first, and then the copy fails. So a writer whose temporary file has been
-# cleaned up, or who repeats a call that has succeeded, deletes the published file.
+# Expected: the call fails and leaves the target alone, as in pathlib, whose interface cloudpathlib follows.
+# Seen on 2027-01-03: the target is deleted first, and then the copy fails. A writer therefore deletes the published
+# file if its temporary file has been cleaned up, or if it retries a call that already succeeded.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

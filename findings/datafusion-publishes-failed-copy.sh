@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# DataFusion 55.0.0: a `COPY TO` whose query fails still replaces the object in S3, with a file that is short but valid.
+# DataFusion 55.0.0: a `COPY TO` whose query fails still replaces the S3 object with a truncated but valid file.
 #
-# Expected: the old object stays, because an upload that is never completed changes nothing.
-# Seen on 2027-01-03: the call raises the query's error, but the upload of the rows so far is completed. Even Parquet
-# gets its footer, so a reader finds no sign that rows are missing. A query that fails at its first row leaves a file
-# without rows. The sinks of polars 2.2.0 keep the old object.
+# Expected: the old object is kept, because an upload that is never completed has no effect.
+# Seen on 2027-01-03: the call raises the query's error, but still completes the upload with the rows produced so far.
+# Even Parquet files get their footer, so readers can't tell that rows are missing. A query that fails on its first row
+# leaves a file with no rows. By contrast, the sinks in polars 2.2.0 keep the old object.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

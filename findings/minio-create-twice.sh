@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# MinIO 2025-01-20: two writers create the same object with `If-None-Match: *`. Both succeed.
+# MinIO 2025-01-20: two writers create the same object with `If-None-Match: *`, and both succeed.
 #
-# Expected: the second create fails. An update with `If-Match` fails if the object has changed.
-# Seen on 2026-12-23: MinIO ignores both conditions while too few drives have the newest version.
-# Here two of five drives are away during a write, and come back just as a third one leaves.
-# The first writer's data is lost. This is minio/minio#21603.
-# MinIO's source has a fix since October 2025, but conda-forge has no build of it.
+# Expected: the second create fails, and an update with `If-Match` fails if the object has changed.
+# Seen on 2026-12-23: MinIO ignores both conditions while too few drives have the latest version of the object. In this
+# script, two of five drives are offline during a write, and come back just as a third goes offline. The first writer's
+# data is lost.
+#
+# This is minio/minio#21603. It was fixed in MinIO's source in October 2025, but conda-forge has no build with the fix.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
@@ -31,7 +32,7 @@ PYTHON
 
 mkdir "$folder"/drive{1..5}
 port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
-# MINIO_CI_CD allows drives on the system's disk.
+# MINIO_CI_CD lets MinIO use drives on the system disk.
 HOME=$folder MINIO_ROOT_USER=finding MINIO_ROOT_PASSWORD=finding-secret MINIO_CI_CD=1 MINIO_BROWSER=off \
   MINIO_UPDATE=off "$folder/conda/bin/minio" server --address "127.0.0.1:$port" "$folder/drive{1...5}" \
   >"$folder/log" 2>&1 &
@@ -57,7 +58,7 @@ away() { # DRIVE…
   echo "away: $*"
   for drive; do
     mv "$folder/drive$drive" "$folder/away$drive"
-    touch "$folder/drive$drive" # MinIO cannot create the folder again while a file has its name.
+    touch "$folder/drive$drive" # A file with the same name stops MinIO from recreating the directory.
   done
 }
 back() { # DRIVE…
@@ -76,7 +77,7 @@ request jobs/updated -X PUT -d old
   create second
   update old first
   update old second
-  sleep 2 # MinIO tries to repair the objects 1 s after the write, but not again when the drives are back.
+  sleep 2 # MinIO tries to heal the objects 1 s after the write, and doesn't retry when the drives come back.
   away 1
   back 4 5
   create second

@@ -1,10 +1,13 @@
 #!/usr/bin/env bash
-# minio 8.0.7 for JavaScript: a large object gets the metadata of another writer, who died while uploading the same key.
+# minio 8.0.7 for JavaScript: a large object inherits the metadata of another writer that died while uploading the same
+# key.
 #
-# Expected: an object has the metadata that was passed with its data.
-# Seen on 2026-12-30: above the part size, by default 64 MiB, `putObject` looks for any unfinished upload of the key and
-# continues that. Its own metadata is never sent. So a fencing token in the metadata is that of the former holder,
-# although the lock was taken over properly. Needs Node.js with npm.
+# Expected: an object has the metadata that was passed along with its data.
+# Seen on 2026-12-30: for objects larger than the part size (64 MiB by default), `putObject` looks for any incomplete
+# upload of the key and resumes it. The new call's metadata is never sent. A fencing token stored in the metadata is
+# therefore the former holder's, even though the lock was taken over correctly.
+#
+# Needs Node.js with npm.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

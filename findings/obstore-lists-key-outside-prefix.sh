@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# obstore 0.12.1 with pyarrow 26.0.1: a cleanup that deletes what it has listed below `job/` deletes the object `job`.
+# obstore 0.12.1 with pyarrow 26.0.1: deleting everything listed under `job/` also deletes the object `job`.
 #
-# Expected: a listing returns only keys below its prefix.
-# Seen on 2027-01-03: pyarrow marks a directory with an empty object, whose key ends in a slash. obstore lists that key
-# without the slash, which is the name of another object. So that one is deleted, and the marker stays.
+# Expected: a listing returns only keys under its prefix.
+# Seen on 2027-01-03: pyarrow marks a directory with an empty object whose key ends in a slash. obstore strips the slash
+# when it lists that key, which turns it into the name of a different object. That object is deleted, and the directory
+# marker remains.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

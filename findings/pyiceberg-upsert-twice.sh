@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# PyIceberg 0.12.0: two jobs upsert the same new key at once. Both succeed, and the table has the key twice.
+# PyIceberg 0.12.0: two jobs upsert the same new key concurrently. Both succeed, leaving a duplicate key in the table.
 #
-# Expected: the second commit fails, or updates the row of the first.
-# Seen on 2026-12-22: PyIceberg retries the commit, but not the comparison with the table, and inserts the key again. The next upsert of
-# that key updates both rows. An upsert that changes nothing then fails with "Target table has duplicate rows".
+# Expected: the second commit either fails or updates the first job's row.
+# Seen on 2026-12-22: PyIceberg retries the commit without comparing against the table again, so it inserts the key a
+# second time. The next upsert of that key updates both rows. After that, an upsert that changes nothing fails with
+# "Target table has duplicate rows".
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# rclone 1.73.3: a `sync --metadata` that has nothing to transfer removes Cache-Control from the object in the mirror.
+# rclone 1.73.3: a `sync --metadata` with nothing to transfer strips Cache-Control from the mirrored object.
 #
-# Expected: the mirror keeps the header, which the source has too.
-# Seen on 2027-01-03: if a writer has uploaded the same bytes again, rclone only corrects the mirror's modification time.
-# It does that by copying the object onto itself without the header, and no later sync repairs it. A cache may then serve
-# an old copy of a manifest that had `no-store`.
+# Expected: the mirror keeps the header, since the source still has it.
+# Seen on 2027-01-03: if a writer re-uploads the same bytes, rclone only updates the mirror's modification time. It does
+# so by copying the object onto itself without the header, and later syncs don't restore it. A cache may then serve an
+# outdated copy of a manifest that was marked `no-store`.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

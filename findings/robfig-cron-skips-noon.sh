@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# robfig/cron 3.0.1, the library behind the CronJobs of Kubernetes: on the days when Lord Howe Island changes its clocks
-# by 30 minutes, a job for noon does not fire. A job for 01:30 fires a second time at 02:30.
+# robfig/cron 3.0.1, the library behind Kubernetes CronJobs: on the days when Lord Howe Island shifts its clocks by 30
+# minutes, a job scheduled for noon doesn't fire. A job scheduled for 01:30 fires a second time at 02:30.
 #
-# Expected: only times that are missing or repeated are affected. Here those lie between 01:30 and 02:30.
-# Seen on 2026-12-29: the search adds whole hours, so it is at half past after the change, and does not return to the
-# start of the hour. A weekly job loses its week. The second firing is at a time that the expression does not name.
+# Expected: only skipped or repeated times are affected, which here means times between 01:30 and 02:30.
+# Seen on 2026-12-29: the search for the next firing advances in whole hours. After the clock change it lands on half
+# past, and doesn't realign to the start of the hour. A weekly job misses that week's run. The second firing happens at
+# a time that doesn't match the cron expression.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
@@ -27,7 +28,7 @@ async def install(folder):
 
 asyncio.run(install(sys.argv[1]))
 PYTHON
-# The source as Debian 12 has it.
+# Use the source packaged in Debian 12.
 apt-get download -qq golang-github-robfig-cron-dev=3.0.1-1
 dpkg-deb --extract ./*.deb .
 

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# s3cmd 2.4.0: `sync` gives a file the content of another one, and exits with 0. No writer has to run meanwhile.
+# s3cmd 2.4.0: `sync` gives one file another file's content, and exits with 0. No concurrent writer is needed.
 #
-# Expected: after a sync, the backup equals the bucket.
-# Seen on 2027-01-03: to save a download, s3cmd plans to copy a local file that has the same MD5. But it copies only after
-# its downloads, one of which has replaced that file. A job that keeps its last watermark under a second name is enough,
-# if that name sorts first. A sync to a bucket has the same fault.
+# Expected: after a sync, the backup matches the bucket.
+# Seen on 2027-01-03: to avoid a download, s3cmd plans to copy a local file that has the same MD5. But it makes the copy
+# only after finishing its downloads, one of which has overwritten that file. To trigger this, a job only has to keep
+# its previous watermark under a second name that sorts first. Syncing to a bucket has the same bug.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
-# s3fs 2026.9.0 with rclone 1.73.3: after s3fs has appended to an object from rclone, rclone cannot download it any more.
+# s3fs 2026.9.0 with rclone 1.73.3: once s3fs appends to an object that rclone uploaded, rclone can't download it.
 #
-# Expected: an append is a new upload, which erases what described the former bytes.
-# Seen on 2027-01-03: the mode "ab" copies all metadata, including the MD5 that rclone stores with a multipart upload.
-# rclone then rejects the intact object as corrupted. We lower its threshold for multipart uploads, which is 200 MiB.
+# Expected: an append is a new upload, so it discards metadata that described the old content.
+# Seen on 2027-01-03: mode "ab" copies all metadata, including the MD5 that rclone stores with a multipart upload.
+# rclone then rejects the intact object as corrupted.
+#
+# This script lowers rclone's multipart upload threshold from the default of 200 MiB.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

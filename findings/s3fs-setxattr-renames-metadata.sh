@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# s3fs 2026.9.0: `setxattr` renames the metadata of other writers, if it has an underscore in its name.
+# s3fs 2026.9.0: `setxattr` renames other writers' metadata keys if they contain an underscore.
 #
-# Expected: the other entries stay as they are, which the method's documentation promises.
-# Seen on 2027-01-03: s3fs turns each `_` into `-` when it reads metadata, and writes all of it back. So a writer that
-# keeps its token in `fencing_token` finds none, after somebody has only labelled the object.
+# Expected: the other entries are unchanged, as the method's documentation promises.
+# Seen on 2027-01-03: s3fs converts each `_` to `-` when it reads metadata, and then writes all the metadata back.
+# Merely labelling an object is therefore enough to make a writer that stores its token in `fencing_token` find none.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

@@ -1,16 +1,17 @@
 #!/usr/bin/env bash
-# Slurm 22.05.8: `sbatch --wait` exits with 0 for a job that is cancelled while it waits in the queue.
+# Slurm 22.05.8: `sbatch --wait` exits with 0 if the job is cancelled while it's still queued.
 #
-# Expected: a failure, since the job has never run. `sbatch --wait job && next` otherwise goes on without its result.
-# Seen on 2027-01-01: the job's state is CANCELLED, but its exit code is 0, and sbatch returns only that.
+# Expected: a failure, since the job never ran. Otherwise, `sbatch --wait job && next` continues without the job's
+# result.
+# Seen on 2027-01-01: the job's state is CANCELLED but its exit code is 0, and sbatch reports only the exit code.
 #
-# It needs Debian 12's packages slurmctld and slurm-client, and starts a controller of its own without any node.
+# Needs Debian 12's slurmctld and slurm-client packages. The script starts its own controller, with no nodes.
 set -euo pipefail
 PATH=$PATH:/usr/sbin
 folder=$(mktemp -d)
 trap 'jobs -pr | xargs -r kill; wait; rm -rf "$folder"' EXIT
 cd "$folder"
-# munged wants a socket that all users can reach.
+# munged requires its socket to be accessible to all users.
 chmod 755 .
 mungekey --keyfile=munge.key
 munged -F --key-file=munge.key --socket="$folder/munge" --pid-file=munge.pid --seed-file=munge.seed 2>munged.log &

@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# SeaweedFS 4.18 with awscli 1.45.11: a second `aws s3 sync --delete` of an unchanged folder deletes a file that the
-# source still has, and exits with 0.
+# SeaweedFS 4.18 with awscli 1.45.11: a second `aws s3 sync --delete` of an unchanged directory deletes a file that
+# still exists in the source, and exits with 0.
 #
-# Expected: the second pass has nothing to do.
-# Seen on 2027-01-01: SeaweedFS lists `job/1` before `job.lock`, although S3 sorts by bytes and `.` precedes `/`.
-# `sync` merges the two listings as if both were sorted, so it takes `job.lock` for both missing and superfluous.
-# It uploads and deletes it, in a race. The delete comes last if `job/` takes some pages to list, so we use small pages.
+# Expected: the second pass does nothing.
+# Seen on 2027-01-01: SeaweedFS lists `job/1` before `job.lock`, whereas S3 sorts keys bytewise, with `.` before `/`.
+# `sync` merges the two listings on the assumption that both are sorted, so it concludes that `job.lock` is both missing
+# and extraneous. The resulting upload and delete race with each other.
+#
+# The delete comes last if listing `job/` takes several pages, so this script uses a small page size.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
@@ -37,7 +39,7 @@ export AWS_CONFIG_FILE=$folder/config AWS_ACCESS_KEY_ID=finding AWS_SECRET_ACCES
 export AWS_EC2_METADATA_DISABLED=true
 
 options=(-ip=127.0.0.1 -dir=data -s3.port.iceberg=0 -s3.localSocket=s3.sock -filer.localSocket=filer.sock)
-# The last one is the port of S3.
+# The S3 port comes last, so it's left in $port.
 for name in {master,volume,filer,s3}.port{.grpc,}; do
   port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
   options+=("-$name=$port")

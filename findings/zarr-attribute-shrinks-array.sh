@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
-# Zarr 3.1.6: a job that only sets an attribute removes what another job has appended. The writes need not overlap in time.
+# Zarr 3.1.6: a job that only sets an attribute removes the values that another job appended. The two writes don't have
+# to be concurrent.
 #
-# Expected: the values stay, at least in format 2, which keeps attributes and shape in separate objects.
-# Seen on 2026-12-25: the handle writes its old shape back in both formats. The next append overwrites the hidden values.
+# Expected: the values are kept, at least in format 2, which stores attributes and shape in separate objects.
+# Seen on 2026-12-25: in both formats, the array handle writes its outdated shape back, which hides the appended values.
+# The next append then overwrites them.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Zarr 3.1.6 with s3fs 2026.9.0: a process that has asked for an array's size later erases what another one has written,
-# although it opens the array anew, writes another cell, and the two never run at the same time.
+# Zarr 3.1.6 with s3fs 2026.9.0: a process that has queried an array's size later erases another process's write. This
+# happens even though it reopens the array, writes a different cell, and never runs concurrently with the other process.
 #
-# Expected: `nbytes_stored()` only reads, so it has no effect on later writes.
-# Seen on 2027-01-01, also with Zarr 3.5.0: the call leaves a listing in s3fs, by which a newer chunk does not exist.
-# Zarr therefore begins that chunk afresh. `invalidate_cache()` does not reach the file system that Zarr has made.
+# Expected: `nbytes_stored()` is read-only, so it doesn't affect later writes.
+# Seen on 2027-01-01, also with Zarr 3.5.0: the call leaves a cached listing in s3fs. A chunk that is created later is
+# missing from that listing, so Zarr writes the chunk from scratch. `invalidate_cache()` doesn't affect the file system
+# instance that Zarr created.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

@@ -1,8 +1,9 @@
-// Turns off the garbage collection of Azurite. `up.sh` loads this file before Azurite's own code.
+// Disables Azurite's garbage collection, since Azurite has no option for that. `up.sh` loads this file before Azurite's
+// own code.
 //
-// Every ten minutes Azurite removes content that no blob uses, and answers no request meanwhile. Every
-// overwritten record leaves such content: after 12,000 writes the pause takes minutes (README.md). Test runs
-// are short enough to keep it in memory. Azurite has no option for this.
+// Every ten minutes, Azurite stops serving requests while it removes content that no blob refers to. Every overwritten
+// record leaves such garbage, so after 12,000 writes the pause lasts minutes (see README.md). Test runs are short
+// enough that the garbage fits in memory.
 "use strict";
 
 const fs = require("node:fs");

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
-# Creates the bucket `locks` in each store, and then the same object twice. The store must refuse the second
-# one. Checks the stores of the LEASELOCK_TEST_* variables. Without such variables, it checks all running
-# emulators.
+# Checks the stores named by the LEASELOCK_TEST_* variables, or all running emulators if none of these is set. For each
+# store, it creates the `locks` bucket and then creates the same object twice. The store must reject the second write.
 set -euo pipefail
 
 # shellcheck source-path=SCRIPTDIR source=lib.sh

@@ -1,7 +1,7 @@
-# Emulators in Docker, for the tests of your own programs:
+# Runs the emulators in Docker, for testing your own programs:
 #   docker compose -f localstack/compose.yaml up -d
-# README.md has the variables to export. `localstack/check.sh` then creates the bucket `locks`.
-# All ports are on the loopback interface only. `down` deletes all data.
+# Export the variables listed in README.md, then run `localstack/check.sh` to create the `locks` bucket.
+# Ports are published only on the loopback interface. `down` deletes all data.
 name: leaselock
 
 services:

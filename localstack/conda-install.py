@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Installs packages of conda-forge: conda-install.py DIRECTORY PACKAGE==VERSION…
+"""Installs conda-forge packages: conda-install.py DIRECTORY PACKAGE==VERSION…
 
-Needs py-rattler. As for conda, the variable CONDA_SUBDIR chooses another platform, such as win-64, and
-CONDA_OVERRIDE_GLIBC asks for packages that run on an older C library.
+Requires py-rattler. As with conda, set CONDA_SUBDIR to choose another platform, such as win-64, or CONDA_OVERRIDE_GLIBC
+to get packages that run on an older glibc.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ import rattler
 async def install(directory, specs):
     subdir = os.environ.get("CONDA_SUBDIR")
     platform = rattler.Platform(subdir) if subdir else rattler.Platform.current()
-    # These describe this host, for example its C library.
+    # Virtual packages describe this host to the solver, for example its C library.
     host = [] if subdir else rattler.VirtualPackage.detect(rattler.VirtualPackageOverrides.from_env())
     with tempfile.TemporaryDirectory(dir=directory) as cache:
         gateway = rattler.Gateway(cache_dir=cache)

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Stops the emulators that `up.sh` started, and no other processes.
+# Stops the emulators that `up.sh` started. Other processes are left alone.
 #   localstack/down.sh                    all emulators
-#   localstack/down.sh ministack          some
+#   localstack/down.sh ministack          only those named
 set -euo pipefail
 
 # shellcheck source-path=SCRIPTDIR source=lib.sh

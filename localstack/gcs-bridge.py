@@ -1,20 +1,20 @@
 #!/usr/bin/env python3
-"""A proxy that adds conditional writes in the XML API to fake-gcs-server.
+"""A proxy that adds conditional XML API writes to fake-gcs-server.
 
-In the XML API of Google Cloud Storage, a conditional write is `PUT /BUCKET/OBJECT`
-with `x-goog-if-generation-match: N`. fake-gcs-server refuses plain XML uploads, and
-checks preconditions only in JSON multipart uploads. So the bridge turns every XML
+In Google Cloud Storage's XML API, a conditional write is `PUT /BUCKET/OBJECT` with
+`x-goog-if-generation-match: N`. fake-gcs-server rejects plain XML uploads, and checks
+preconditions only in JSON multipart uploads. The bridge therefore translates every XML
 upload into
 
     POST /upload/storage/v1/b/BUCKET/o?uploadType=multipart[&ifGenerationMatch=N]
 
-and answers as the XML API does: with ETag and x-goog-generation, or with 412.
+and responds as the XML API would: with ETag and x-goog-generation headers, or with 412.
 
-fake-gcs-server also ignores that header in a `DELETE`. There the bridge compares the
-generation itself, while it keeps other changes of the object waiting.
+fake-gcs-server also ignores the precondition on a `DELETE`, so the bridge compares the
+generation itself, while blocking other changes to the object.
 
-Its 404 has no error code, so a client could not tell it from a proxy's. The bridge
-answers as Google does instead. It forwards everything else unchanged.
+fake-gcs-server's 404 has no error code, so a client couldn't tell it from a proxy's own
+404. The bridge replaces it with Google's response. Everything else is forwarded unchanged.
 
     gcs-bridge.py --port 4444 --upstream 127.0.0.1:4443
 """
@@ -30,11 +30,11 @@ import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import quote, unquote, urlsplit
 
-# Headers for one connection, which a proxy must not forward.
+# Headers that apply to a single connection, so a proxy must not forward them.
 HOP_BY_HOP = {"connection", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"}
 OBJECT = re.compile(r"^/([^/?]+)/([^?]+)$")
 JSON_API = re.compile(r"^/(storage|upload|download|resumable|batch|b|_internal)/")
-# Headers of the XML API, and the same fields of the JSON API.
+# Maps XML API headers to the equivalent JSON API fields.
 FIELDS = {
     "content-type": "contentType",
     "cache-control": "cacheControl",
@@ -45,17 +45,17 @@ FIELDS = {
 }
 META = "x-goog-meta-"
 IF_GENERATION = "x-goog-if-generation-match"
-# Whoever changes an object holds the lock that its name selects.
+# Serialises PUT and DELETE requests for each object. A hash of the object's name selects the lock.
 OBJECT_LOCKS = [threading.Lock() for _ in range(256)]
 
 
 def text(value):
-    """Decodes the value of a header as UTF-8. http.server has decoded it as Latin-1."""
+    """Re-decodes a header value as UTF-8, since http.server decoded it as Latin-1."""
     return value.encode("latin-1").decode("utf-8", "replace")
 
 
 def error(status, code):
-    """Returns an answer with an error of the XML API."""
+    """Builds an XML API error response."""
     return status, [("Content-Type", "application/xml")], f"<Error><Code>{code}</Code></Error>".encode()
 
 
@@ -69,7 +69,7 @@ class Bridge(BaseHTTPRequestHandler):
     # Each client connection has its own instance, thread and upstream connection.
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
-    wbufsize = 1 << 16  # sends head and body together
+    wbufsize = 1 << 16  # buffer output, so that headers and body are sent together
     upstream = None
 
     def setup(self):
@@ -93,9 +93,11 @@ class Bridge(BaseHTTPRequestHandler):
         return is_accepted
 
     def exchange(self, method, path, headers, body):
-        """Sends a request to the upstream server. Repeats only reads, and only after a
-        reused connection was closed. The outcome of a failed write is unknown, and
-        the client must learn that."""
+        """Sends a request to the upstream server and returns its response.
+
+        Only reads are retried, and only if a reused connection was closed. A failed write has an unknown outcome, so
+        the client must see the failure.
+        """
         while True:
             reused = self.upstream_connection is not None
             if not reused:
@@ -153,7 +155,7 @@ class Bridge(BaseHTTPRequestHandler):
             else:
                 answer = self.forward(body)
             if answer[0] == 404 and not JSON_API.match(self.path):
-                # An upload needs no object, so it can only miss its bucket.
+                # An upload doesn't need the object to exist, so its 404 can only mean a missing bucket.
                 answer = error(404, "NoSuchBucket" if self.command == "PUT" else "NoSuchKey")
             self.answer(*answer)
         except (OSError, http.client.HTTPException) as e:
@@ -173,7 +175,7 @@ class Bridge(BaseHTTPRequestHandler):
         return self.exchange(self.command, self.path, headers, body or None)
 
     def refused_delete(self):
-        """Returns the answer to a delete whose condition fails, or None for any other request."""
+        """Returns the error response for a delete whose precondition fails, or None for any other request."""
         expected = self.headers.get(IF_GENERATION)
         if self.command != "DELETE" or expected is None:
             return None
@@ -186,7 +188,7 @@ class Bridge(BaseHTTPRequestHandler):
         return error(412, "PreconditionFailed")
 
     def upload(self, body):
-        """Returns the answer to an XML upload, or None for any other request."""
+        """Performs an XML upload through the JSON API and returns the response. Returns None for other requests."""
         at = urlsplit(self.path)
         target = OBJECT.match(at.path)
         if (
@@ -234,7 +236,7 @@ class Bridge(BaseHTTPRequestHandler):
             return status, headers, answer
         made = json.loads(answer)
         headers = [
-            ("ETag", '"' + made["etag"].strip('"') + '"'),  # quoted, as in answers to GET
+            ("ETag", '"' + made["etag"].strip('"') + '"'),  # quoted, as in GET responses
             ("x-goog-generation", made["generation"]),
             ("x-goog-metageneration", made.get("metageneration", "1")),
         ]

@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034
-# Common functions. The other scripts source this file.
+# Shared helpers, sourced by the other scripts in this directory.
 
 here=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")" && pwd -P)
 local_dir=$here/.local
@@ -11,7 +11,7 @@ log_dir=$state_dir/log
 
 ready_seconds=60
 
-# Each store is one URL for the tests, and one process. Only GCS needs two.
+# Each store has one URL for the tests. It runs as one process, except for GCS, which needs two.
 all_stores=(ministack minio azurite gcs)
 
 variable_of() { # store
@@ -20,7 +20,7 @@ variable_of() { # store
   printf 'LEASELOCK_TEST_%s' "$upper"
 }
 
-# The processes of a store, in the order in which they stop.
+# Prints a store's processes, in shutdown order.
 processes_of() { # store
   case $1 in
     gcs) echo "gcs-bridge fake-gcs-server" ;;
@@ -43,15 +43,15 @@ check_names() {
   done
 }
 
-# The start time of a process. Pid and start time together identify a process: the system reuses pids.
+# Prints a process's start time. Pids get reused, so we identify a process by its pid and start time together.
 started_at() { # pid
   local stat
   if [[ -r /proc/self/stat ]]; then
     { stat=$(<"/proc/$1/stat"); } 2>/dev/null || return 1
-    stat=${stat##*) } # the name in parentheses may contain blanks
+    stat=${stat##*) } # skip the parenthesised name, which may contain spaces
     # shellcheck disable=SC2086
     set -- $stat
-    [[ $1 != Z ]] || return 1 # zombies have ended
+    [[ $1 != Z ]] || return 1 # a zombie has already exited
     echo "${20}"
   else
     stat=$(ps -o lstart= -p "$1" 2>/dev/null) || return 1
@@ -59,7 +59,7 @@ started_at() { # pid
   fi
 }
 
-# The pid that `up.sh` recorded, if the same process is still running.
+# Prints the pid that `up.sh` recorded, if that same process is still running.
 pid_of() { # process
   local pid='' start='' now
   [[ -f $run_dir/$1.pid ]] || return 1
@@ -84,7 +84,8 @@ was_started() { # store
   return 1
 }
 
-# Starts a command in its own session, without this terminal. Records its pid, and the command for `restart.sh`.
+# Starts a command in its own session, detached from this terminal. Records its pid, and saves the command line for
+# `restart.sh`.
 launch() { # process command…
   local process=$1 pid
   shift
@@ -99,7 +100,7 @@ launch() { # process command…
   printf '%s\n%s\n' "$pid" "$(started_at "$pid")" >"$run_dir/$process.pid"
 }
 
-# Waits until the store passes the check of `localstack/check.sh`.
+# Waits until the store passes the same check that `localstack/check.sh` runs.
 await() { # store url
   local process pids=()
   for process in $(processes_of "$1"); do
@@ -113,12 +114,12 @@ await() { # store url
   return 1
 }
 
-# Stops a process, and leaves its data.
+# Stops a process, but keeps its data.
 end_process() { # process signal
   local pid port i
   if pid=$(pid_of "$1"); then
-    # The signal goes to the process group, and so to all children. Just after its start, a process has no
-    # group yet.
+    # Signal the process group, to reach all children too. Fall back to the pid, because a process that has only just
+    # started doesn't have its own group yet.
     kill "-$2" -- "-$pid" 2>/dev/null || kill "-$2" "$pid" 2>/dev/null || true
     for ((i = 0; i < 50; i++)); do
       pid_of "$1" >/dev/null || break
@@ -170,7 +171,7 @@ stop_store() { # store
   return $failed
 }
 
-# Allows one `up.sh` or `down.sh` at a time.
+# Takes a lock, so that only one `up.sh` or `down.sh` runs at a time.
 lock_scripts() {
   mkdir -p "$local_dir" "$state_dir"
   exec 9>"$state_dir/lock"

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Kills emulators that `up.sh` started, and starts them again on the same ports.
-#   localstack/restart.sh ministack            without a pause
-#   localstack/restart.sh --after 3 gcs        with a pause of 3 seconds
-# Their data survive if `up.sh` ran with LEASELOCK_LOCALSTACK_KEEP=1. Azurite is always empty afterwards, because
-# it writes to disk seconds late.
+# Kills emulators that `up.sh` started, and restarts them on the same ports.
+#   localstack/restart.sh ministack            restart immediately
+#   localstack/restart.sh --after 3 gcs        restart after 3 seconds
+# Data survives the restart if `up.sh` ran with LEASELOCK_LOCALSTACK_KEEP=1. The exception is Azurite, which always
+# comes back empty, because its disk writes lag by seconds.
 set -euo pipefail
 
 # shellcheck source-path=SCRIPTDIR source=lib.sh

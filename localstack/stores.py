@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Finds free ports, prints the URLs of stores, and checks stores.
+"""Helpers for the emulator scripts: find free ports, print a store's URL, or check a store.
 
-A check creates the same object twice. The store must refuse the second one.
+The check creates the same object twice, and expects the store to reject the second write.
 
     stores.py free-ports COUNT
     stores.py url NAME PORT [ACCESS_KEY SECRET_KEY]
@@ -23,7 +23,7 @@ import uuid
 from email.utils import formatdate
 from urllib.parse import parse_qsl, quote, urlsplit
 
-# Public account and key of Microsoft's emulator.
+# The published account name and key for Azurite, Microsoft's emulator.
 AZURE_ACCOUNT = "devstoreaccount1"
 AZURE_KEY = "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw=="
 
@@ -48,7 +48,7 @@ def free(port):
 
 
 def free_ports(count):
-    """Finds free ports below the range of outgoing connections."""
+    """Returns `count` free ports below the ephemeral range, which outgoing connections use."""
     found = []
     for port in random.sample(range(11000, 31000), 2000):
         if free(port):

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Starts emulators of object stores without Docker: see README.md.
+# Starts object store emulators without Docker. See README.md.
 #   localstack/up.sh                      all emulators
-#   localstack/up.sh ministack azurite    some: ministack minio azurite gcs
+#   localstack/up.sh ministack azurite    only those named, from: ministack minio azurite gcs
 set -euo pipefail
 
 # shellcheck source-path=SCRIPTDIR source=lib.sh
@@ -14,13 +14,13 @@ node_packages=(azurite@3.37.0)
 
 venv=$repository/target/emulators
 azurite=$repository/target/azurite
-# With LEASELOCK_LOCALSTACK_KEEP=1, the data of a store survive `restart.sh`.
+# With LEASELOCK_LOCALSTACK_KEEP=1, a store's data survives `restart.sh`.
 keep=${LEASELOCK_LOCALSTACK_KEEP:-0}
 access_key=test secret_key=test-secret
 
 # --- install ---------------------------------------------------------------
 
-# In a subshell, because the installers change PATH.
+# Runs in a subshell, because the installers change PATH.
 install() ( # store
   case $1 in
     ministack | gcs) from_pypi emulators "${python_packages[@]}" ;;
@@ -31,7 +31,7 @@ install() ( # store
 
 # --- start -----------------------------------------------------------------
 
-# Moves ports from free_ports to ports.
+# Moves the first `count` entries of `free_ports` into `ports`.
 take_ports() { # count; sets ports
   ports=("${free_ports[@]:0:$1}")
   free_ports=("${free_ports[@]:$1}")
@@ -42,7 +42,7 @@ start() { # store; sets url
   case $1 in
     ministack)
       take_ports 1
-      # DynamoDB is for a peer in benches/node, and Glue for the recipe for Iceberg.
+      # A competing library in benches/node needs DynamoDB, and the Iceberg recipe needs Glue.
       launch ministack env GATEWAY_PORT="${ports[0]}" BIND_HOST=127.0.0.1 SERVICES=s3,dynamodb,glue LOG_LEVEL=WARNING \
         SFTP_ENABLED=0 IOT_MTLS_ENABLED=0 PERSIST_STATE=0 S3_PERSIST="$keep" \
         S3_DATA_DIR="$data_dir/ministack/s3" "$venv/bin/python" -m ministack
@@ -96,7 +96,7 @@ if [[ ${#missing[@]} -eq 0 ]]; then
   exit 0
 fi
 
-# Scripts with different state directories share the installed packages.
+# Installing needs its own lock, because runs with different state directories share the installed packages.
 exec 8>"$local_dir/install.lock"
 ! command -v flock >/dev/null || flock -w 900 8 || die "another up has been installing for 15 minutes"
 for store in "${missing[@]}"; do

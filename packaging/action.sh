@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# The one step of the action for GitHub. action.yml explains the variables VERSION, SHA256 and RELEASES.
+# Installs the CLI. This is the GitHub action's only step. action.yml documents VERSION, SHA256 and RELEASES.
 #
-# It does not run the shell installer, because that skips its check on a host without sha256sum, and because the
-# checksum that a user has pinned could not vouch for it.
+# We don't use the shell installer, for two reasons: it skips checksum verification on hosts without sha256sum, and the
+# user's pinned checksum wouldn't cover the installer itself.
 set -euo pipefail
 
 fail() {
@@ -19,7 +19,7 @@ case $RUNNER_OS-$RUNNER_ARCH in
 esac
 
 version=${VERSION:-$(sed -n 's/^version = "\(.*\)"$/\1/p' "$GITHUB_ACTION_PATH/Cargo.toml")}
-# The version becomes a part of the URL, where `/../` would lead to anybody's files.
+# Validate the version, because it becomes part of the URL, where `/../` could point to anyone's files.
 [[ $version =~ ^v?[0-9]+\.[0-9]+\.[0-9]+$ ]] ||
     fail "the version must be a number such as 0.1.0, and not $(printf %q "$version")"
 release=$RELEASES/v${version#v}
@@ -32,14 +32,14 @@ download() { # file
 
 cd "$(mktemp -d "$RUNNER_TEMP/leaselock.XXXXXX")"
 download "$archive"
-# GitHub shows the checksums of a release with this prefix.
+# GitHub displays a release's checksums with this prefix, so accept it.
 expected=${SHA256#sha256:}
 if [[ -z $SHA256 ]]; then
     download SHA256SUMS
     expected=$(awk -v name="$archive" '$2 == name { print $1 }' SHA256SUMS)
 fi
 
-# macOS has only shasum, and a minimal Linux only sha256sum.
+# macOS only has shasum, and a minimal Linux only has sha256sum.
 found=$(if command -v sha256sum >/dev/null; then sha256sum "$archive"; else shasum -a 256 "$archive"; fi)
 found=${found%% *}
 [[ $found == "$expected" ]] || fail "$archive has the checksum $found instead of '$expected', so it was not installed"

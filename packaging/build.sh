@@ -1,22 +1,24 @@
 #!/usr/bin/env bash
-# Compiles what a release has for one platform: packaging/build.sh TARGET [PART…]
+# Compiles the release artifacts for one platform: packaging/build.sh TARGET [PART…]
 #
-#   command   target/built/TARGET/leaselock, and its wheel
-#   python    the wheel of the Python package, in the same folder
-#   node      the addon of the Node.js package, as leaselock.node in that folder
+#   command   the CLI, as target/built/TARGET/leaselock, and its wheel
+#   python    the Python package's wheel, in the same directory
+#   node      the Node.js addon, as leaselock.node in the same directory
 #
-# Without PART, it compiles each part that a release has for TARGET. Rust needs the standard library of that target:
-# `rustup target add TARGET`. Any Linux can compile for any other, because Zig links. packaging/pack.sh comes next.
+# Without PART, it compiles every part that we release for TARGET. Install the target's standard library first, with
+# `rustup target add TARGET`. We link with Zig, so any Linux host can compile for any Linux target. Run
+# packaging/pack.sh afterwards.
 #
-# On Linux, the addon reuses the library and the dependencies that were compiled for Python. Cargo allows that only if
-# both builds have the same features, flags and linker, and `./test packages` fails if they stop sharing.
+# On Linux, the addon reuses the library and dependencies that were compiled for Python. Cargo only reuses them if both
+# builds have the same features, flags and linker. `./test packages` fails if this sharing breaks.
 #
-# The command has a build of its own, because it is static and needs tokio's feature `signal`. That feature keeps a
-# global pair of sockets, so a forked child of Python that closes its inherited files could no longer start a runtime.
+# The CLI is built separately, because it's statically linked and needs tokio's `signal` feature. That feature keeps a
+# global socket pair, so a forked Python child that closed its inherited file descriptors could no longer start a
+# runtime.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
-# After its step `lints`, ./test compiles with clippy, whose builds must not be shipped.
+# After the `lints` step, ./test compiles with clippy. Those builds must not be shipped.
 unset RUSTC_WORKSPACE_WRAPPER
 
 target=${1:?usage: packaging/build.sh TARGET [command|python|node]…}
@@ -25,7 +27,7 @@ built=$PWD/target/built/$target
 
 if (($# == 0)); then
     case $target in
-        # The static command for musl runs with glibc too. The command for Windows cannot run programs.
+        # Skip the CLI here: the static musl build also runs on glibc systems, and the Windows CLI can't run programs.
         *-linux-gnu | *-windows-*) set -- python node ;;
         *) set -- command python node ;;
     esac
@@ -35,10 +37,11 @@ build_wheel() ( # project features tags-on-Linux…
     cd "$1"
     local options=(-q --locked --release --features "$2" --target "$target" --out "$built")
     if [[ $target == *-linux-* ]]; then
-        # maturin has its own copy of cargo-zigbuild, which cargo would take for another linker than the addon's.
+        # Use the standalone cargo-zigbuild. Cargo would treat maturin's built-in copy as a different linker from the
+        # addon's.
         local zigbuild
         zigbuild=$(realpath "$(command -v cargo-zigbuild)")
-        # maturin also checks that the wheel needs no more of the system than its tags allow.
+        # maturin also checks that the wheel's system requirements fit its platform tags.
         env "CARGO_BIN_EXE_cargo-zigbuild=$zigbuild" maturin build "${options[@]}" --zig --compatibility "${@:3}"
     else
         maturin build "${options[@]}"
@@ -61,8 +64,8 @@ build_python() {
 build_node() {
     local options=(-q --locked --release -p leaselock-node) library=libleaselock_node.so
     case $target in
-        # The system's linker would bind the addon to the glibc of this machine, so that older distributions could
-        # not load it. 2.17 is that of manylinux2014, and the oldest that Rust supports.
+        # The system linker would tie the addon to this machine's glibc, so older distributions couldn't load it. glibc
+        # 2.17 is the manylinux2014 baseline, and the oldest version that Rust supports.
         *-linux-gnu) cargo zigbuild "${options[@]}" --target "$target.2.17" ;;
         # Rust links musl statically by default, which rules out a shared library. maturin sets the same flag.
         *-linux-musl) RUSTFLAGS='-C target-feature=-crt-static' cargo zigbuild "${options[@]}" --target "$target" ;;

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Builds the library's documentation as docs.rs would, and checks that it shows the clouds.
+"""Builds the library's documentation as docs.rs would, and checks that it includes the cloud-only API.
 
-docs.rs takes its options from `[package.metadata.docs.rs]` in Cargo.toml, and so do we. Unlike
-docs.rs, we use the stable compiler, and treat warnings as errors.
+Like docs.rs, we read the options from `[package.metadata.docs.rs]` in Cargo.toml. Unlike docs.rs, we use the stable
+compiler and treat warnings as errors.
 """
 
 import os
@@ -24,7 +24,7 @@ command = ["cargo", "rustdoc", "-q", "--locked", "--lib", "-p", "leaselock", "--
 command += ["--features", ",".join(metadata["features"])]
 for target in metadata["targets"]:
     pages = BUILD / target / "doc"
-    # The pages of an earlier run could hide that something is missing now.
+    # Pages left over from an earlier run could hide a missing item.
     shutil.rmtree(pages, ignore_errors=True)
     options = ["--target", target, "--", "--cfg", "docsrs", "-D", "warnings"]
     subprocess.run(command + options, cwd=ROOT, env={**os.environ, "DOCS_RS": "1"}, check=True)

@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Makes maturin's wheels and source distribution fit for PyPI. It needs the program `wheel`.
+"""Prepares maturin's wheels and source distribution for PyPI. Requires the `wheel` program.
 
-A wheel gets the licences of what is compiled into it. maturin could include that file, but every machine that compiles
-would then have to build cargo-about first.
+It adds to each wheel the licences of the code compiled into it. maturin could include that file, but then every build
+machine would have to build cargo-about first.
 
-The description is a README whose links are relative, so that they work in a clone and on the site. On PyPI they would
-lead nowhere, so they become absolute.
+It also makes the links in the package description absolute. The description is a README with relative links, which work
+in a clone and on the site but would be broken on PyPI.
 """
 
 import argparse
@@ -38,12 +38,13 @@ def finish_wheel(wheel, out, readme_url, licences):
         description = with_absolute_links(description, readme_url)
         metadata.write_text(f"{headers}\nLicense-File: {LICENCES}\n\n{description}", encoding="utf-8")
 
-        # This also renews the checksums in the wheel's RECORD.
+        # Repacking also updates the checksums in the wheel's RECORD.
         subprocess.run(["wheel", "pack", "--dest-dir", out, dist_info.parent], check=True, stdout=subprocess.DEVNULL)
 
 
 def finish_sdist(sdist, out, readme_url):
-    """PyPI shows the description of the first file that it gets, which may be this one."""
+    """Makes the sdist's links absolute too, because PyPI shows the description from whichever file is uploaded first.
+    """
     with tarfile.open(sdist) as original, tarfile.open(out / sdist.name, "w:gz") as finished:
         for member in original:
             content = original.extractfile(member)

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Makes the packages of a release in target/packages, for each platform that packaging/build.sh has left in
-# target/built. docs/internals/releasing.md lists them.
+# Creates the release packages in target/packages, for each platform that packaging/build.sh has compiled into
+# target/built. docs/internals/releasing.md lists the packages.
 #
-# It needs Debian or Ubuntu with buildah, and the static command for this machine, which writes the manual pages.
-# GITHUB_REPOSITORY is the repository from whose releases the installer and the formula download.
+# Requires Debian or Ubuntu with buildah, and a static CLI build for this machine, which generates the man pages.
+# GITHUB_REPOSITORY names the repository whose releases the shell installer and Homebrew formula download from.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
@@ -12,7 +12,7 @@ export GITHUB_REPOSITORY=${GITHUB_REPOSITORY:-OWNER/leaselock}
 homepage=https://github.com/$GITHUB_REPOSITORY
 built=$PWD/target/built
 packages=$PWD/target/packages
-# The files that all packages of the command have. cli/Cargo.toml names them too.
+# Staging directory for the files shared by all CLI packages. cli/Cargo.toml refers to them too.
 stage=$PWD/target/stage
 leaselock=$built/$(uname -m)-unknown-linux-musl/leaselock
 
@@ -47,7 +47,7 @@ pack_archives() (
 )
 
 pack_debian() { # target
-    # cargo-deb takes the command from where cargo would have put it.
+    # cargo-deb expects the binary where cargo would have put it.
     install -D "$built/$1/leaselock" "$stage/cargo/$1/release/leaselock"
     CARGO_TARGET_DIR=$stage/cargo cargo deb -q -p leaselock-cli --no-build --no-strip --compress-system \
         --target "$1" --output "$packages/"
@@ -59,7 +59,7 @@ pack_image() {
     cp "$stage"/LICENSE* /etc/ssl/certs/ca-certificates.crt "$stage/image"
     for target in "${linux_targets[@]}"; do
         install "$built/$target/leaselock" "$stage/image"
-        # buildah knows the processors also by the names that Rust uses.
+        # buildah also accepts Rust's architecture names.
         "${buildah[@]}" build -q --platform "linux/${target%%-*}" --manifest leaselock \
             --label "org.opencontainers.image.source=$homepage" -f packaging/Containerfile "$stage/image" >/dev/null
     done
@@ -67,8 +67,8 @@ pack_image() {
     "${buildah[@]}" rmi --all >/dev/null
 }
 
-# One package has the command for all platforms. That is a larger download than one package for each, but it needs no
-# optional dependencies, which get lost when people copy node_modules or a lock file between platforms.
+# Builds a single package with the CLI for every platform. That's a larger download than per-platform packages, but it
+# avoids optional dependencies, which get lost when people copy node_modules or a lock file between platforms.
 pack_command_for_npm() (
     local target
     mkdir "$stage/npm"
@@ -93,7 +93,7 @@ if [[ ! -e $leaselock ]]; then
     echo "packaging/pack.sh: the command is missing; first run: packaging/build.sh $(uname -m)-unknown-linux-musl" >&2
     exit 66
 fi
-# GitHub's artifacts lose the permissions of their files.
+# GitHub artifacts don't preserve file permissions.
 chmod +x "$leaselock"
 version=$("$leaselock" --version | cut -d' ' -f2)
 mapfile -t targets < <(cd "$built" && dirname -- */leaselock)
@@ -115,6 +115,6 @@ list_licences node "$stage/addon-licences"
 packaging/npm/pack.sh "$packages/node" "$stage/addon-licences" "${addons[@]}"
 
 cd "$packages"
-# These go to GitHub. The registries have checksums of their own for the two folders.
+# Checksum the files that go to GitHub. The registries have their own checksums for python/ and node/.
 sha256sum leaselock* >SHA256SUMS
 ls -lR

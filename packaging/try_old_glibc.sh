@@ -1,9 +1,12 @@
 #!/usr/bin/env bash
-# Acquires a lock with the wheel and the npm packages on a real glibc 2.17: packaging/try_old_glibc.sh PACKAGES OLD_LINUX
+# Acquires a lock with the wheel and the npm packages on a real glibc 2.17: packaging/try_old_glibc.sh PACKAGES
+# OLD_LINUX
 #
-# PACKAGES has the results of packaging/pack.sh, whose command is static and needs no glibc. OLD_LINUX has conda-forge's
-# sysroot of CentOS 7, a Python and a Node.js that run on it, and patchelf. We point copies of the programs at the loader
-# and the libraries of that sysroot, which needs neither root nor a container. The kernel is still that of this machine.
+# PACKAGES is the output of packaging/pack.sh. The CLI isn't tested here, because it's static and doesn't need glibc.
+# OLD_LINUX contains conda-forge's CentOS 7 sysroot, a Python and a Node.js that run on it, and patchelf.
+#
+# We patch copies of the programs to use the sysroot's loader and libraries, which needs neither root nor a container.
+# They still run on this machine's kernel.
 set -euo pipefail
 
 here=$(realpath "$(dirname "$0")")
@@ -16,14 +19,14 @@ cd "$work"
 
 on_old_glibc() { # program arguments…
     cp "$1" patched
-    # The second folder has libgcc, without which an ordinary build would fail for the wrong reason.
+    # The second directory provides libgcc. Without it, an ordinary build would fail for the wrong reason.
     "$old_linux/bin/patchelf" --force-rpath --set-rpath "$glibc:$old_linux/lib" patched
     "$old_linux/bin/patchelf" --set-interpreter "$glibc/ld-linux-x86-64.so.2" patched
     env -i HOME="$work" LEASELOCK_STORE="file://$work/locks" PATH="$PATH" PYTHONHOME="$old_linux" ./patched "${@:2}"
 }
 fail() { echo "packaging/try_old_glibc.sh: $1" >&2; exit 1; }
 
-# If an ordinary build passed too, then this would prove nothing about the packages.
+# As a control, an ordinary build must fail to load. Otherwise this test would prove nothing about the packages.
 echo 'fn main() {}' | rustc -o ordinary -
 on_old_glibc ./ordinary 2>refusal && fail "the old glibc loads an ordinary build"
 grep -q 'GLIBC_.* not found' refusal || fail "the old glibc failed for another reason: $(<refusal)"

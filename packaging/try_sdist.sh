@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Checks that the source distribution (sdist) of the Python package builds on its own: packaging/try_sdist.sh
+# Checks that the Python package's source distribution (sdist) builds on its own: packaging/try_sdist.sh
 #
-# pip builds from the sdist on a system for which there is no wheel. It then has only the files of that archive, so
-# we unpack it outside the repository, where cargo finds neither our workspace nor our configuration.
+# On a system with no matching wheel, pip builds from the sdist, using only the files in that archive. To reproduce
+# that, we unpack it outside the repository, where cargo can't find our workspace or configuration.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
@@ -16,14 +16,14 @@ maturin sdist --manifest-path python/Cargo.toml --out "$work"
 cd "$work"
 mkdir source
 tar -xzf leaselock-*.tar.gz -C source --strip-components=1
-# An optimised build would take much longer, and need the same files. The shared folder keeps the compiled
-# dependencies for the next run.
+# Use a debug build, which needs the same files as an optimised one and is much faster. The shared target directory
+# caches the compiled dependencies for the next run.
 CARGO_TARGET_DIR=$repository/target/sdist MATURIN_PEP517_ARGS="--profile dev" \
     pip wheel -q --disable-pip-version-check --no-cache-dir --wheel-dir wheels ./source
 
 python3 -m venv user
 user/bin/pip install -q --disable-pip-version-check --no-index wheels/*.whl
-# -I ignores PYTHONPATH, which could lead to another copy of the package.
+# -I ignores PYTHONPATH, which could point to another copy of the package.
 user/bin/python -I - <<'CHECK'
 import leaselock
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Compiles a crate and lints it in the same pass, with warnings as errors. Cargo calls this in place of
-# rustc if RUSTC_WORKSPACE_WRAPPER names it. `cargo clippy` would check all dependencies and all our
-# code a second time. Clippy changes some options of the compiler, so never ship such a build.
+# Compiles and lints a crate in one pass, treating warnings as errors. Point RUSTC_WORKSPACE_WRAPPER at this script, and
+# Cargo calls it instead of rustc. A separate `cargo clippy` run would check our code and all its dependencies a second
+# time. Never ship such a build, because Clippy changes some compiler options.
 #
-# This needs Bash, because dash drops variables with a hyphen in their name, such as CARGO_BIN_EXE_leaselock-sim.
+# This must be a Bash script. dash drops variables with hyphens in their names, such as CARGO_BIN_EXE_leaselock-sim.
 exec clippy-driver "$@" -D warnings

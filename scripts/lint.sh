@@ -1,36 +1,35 @@
 #!/usr/bin/env bash
-# Lints every script of the repository: shell with shellcheck, and Python with ruff.
-# `./test scripts` installs both, and runs this.
+# Lints every script in the repository: shell with shellcheck, and Python with ruff.
+# `./test scripts` installs both tools and runs this.
 #
-# There is no list of scripts that a new one could be missing from. We look at every file, and know a
-# script by its extension or by its first line. A script without its extension is an error, because
-# editors and other tools select files by name.
+# A fixed list of scripts could miss a new one, so we look at every file and detect scripts by extension or shebang. A
+# script without an extension is an error, because editors and other tools select files by name.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# Prints the files of the repository, also those not yet committed, each followed by a zero byte.
+# Prints the repository's files, including uncommitted ones, each terminated by a NUL byte.
 list_files() {
     if [[ -e .git ]] && git rev-parse 2>/dev/null; then
         git ls-files -z --cached --others --exclude-standard
     else
-        # An unpacked archive, a host without git, or another user's checkout, which git refuses.
+        # Fallback for an unpacked archive, a host without git, or another user's checkout, which git refuses to read.
         find . \( -name .git -o -name target -o -name .local -o -name .venv -o -name node_modules \) -prune \
             -o -type f -printf '%P\0'
     fi
 }
 
-# Sets `language` to `shell`, `python`, `other` for a script in another language, or nothing for other
-# files. Printing it would cost a process for each file.
+# Sets `language` to `shell`, `python`, `other` (a script in another language) or empty (not a script). We set a
+# variable because capturing printed output would cost a process per file.
 detect_language() { # file
     local first_line=
     language=
     case $1 in
-        # The fuzzer's inputs may begin with anything.
+        # Fuzzer inputs can start with anything, even a shebang.
         verify/fuzz/corpus/*) ;;
         *.sh | *.bash) language=shell ;;
         *.py | *.pyi) language=python ;;
         *)
-            # `read` also fails for a file without a line break.
+            # Ignore the status, because `read` also fails on a file with no newline.
             IFS= read -r -n 200 first_line <"$1" || true
             if [[ $first_line =~ ^#!\ ?/.*[/\ ](ba|da)?sh(\ |$) ]]; then
                 language=shell
@@ -46,11 +45,11 @@ detect_language() { # file
 has_proper_name() { # file language
     case $2:$1 in
         shell:*.sh | shell:*.bash | python:*.py | python:*.pyi) return 0 ;;
-        # People and CI call the entry points by these names.
+        # People and CI invoke these entry points by name.
         shell:test | shell:.ci/run) return 0 ;;
-        # Users copy the recipes into their PATH, as commands.
+        # Users copy the recipes onto their PATH and run them as commands.
         shell:docs/recipes/*) return 0 ;;
-        # A wheel installs its scripts under their names.
+        # A wheel's scripts are installed under their file names.
         shell:packaging/command/data/scripts/*) return 0 ;;
         other:*) [[ ${1##*/} == *.* ]] ;;
         *) return 1 ;;
@@ -61,13 +60,13 @@ failed=0
 shell_files=()
 python_files=()
 while IFS= read -r -d '' file; do
-    # git also lists files whose deletion is not staged yet.
+    # git also lists deleted files until the deletion is staged.
     [[ -f $file ]] || continue
     detect_language "$file"
     case $language in
         '') continue ;;
         shell)
-            # The steps use each other's variables, so shellcheck only understands them through ./test.
+            # The step files share variables, so shellcheck can only check them through ./test, which sources them all.
             [[ $file == test || $file == scripts/steps/* ]] || shell_files+=("$file")
             ;;
         python) python_files+=("$file") ;;
@@ -78,7 +77,7 @@ while IFS= read -r -d '' file; do
     fi
 done < <(list_files)
 
-# `set -e` does not see a failure of `list_files`, and no files would look like no faults.
+# `set -e` doesn't catch a failure in `list_files`, and an empty list would look like a clean result.
 if ((${#shell_files[@]} == 0 || ${#python_files[@]} == 0)); then
     echo "scripts/lint.sh: found no scripts" >&2
     exit 1

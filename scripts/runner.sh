@@ -1,22 +1,21 @@
 # shellcheck shell=bash
-# Selects and runs the steps of scripts/steps/. ./test sources this file, in the root of the
-# repository.
+# Selects and runs the steps defined in scripts/steps/. ./test sources this file from the repository root.
 #
-# A step is a function, with a description that `step` records. A suite is a named set of
-# steps. Before the first step runs, `main` installs the system packages of all selected steps.
+# A step is a function plus a description, registered with `step`. A suite is a named set of steps. Before running the
+# first step, `main` installs the system packages for all selected steps.
 #
-# The long suites run each step in a process of its own, and go on after one has failed. Otherwise all
-# steps run in this shell and share its emulators, and the first that fails ends the run, because of `set -e`.
+# The long suites run each step in its own process, and continue after a failure. In any other run, all steps share this
+# shell and its emulators, and `set -e` ends the run at the first failure.
 
 # --- describing steps --------------------------------------------------------
 
 suite_names=(short gate long verify interop release)
-# The names of all steps, in the order in which a suite runs them.
+# All step names, in the order that suites run them.
 step_names=()
-# The descriptions and properties of all steps, by "STEP.KEY".
+# Step descriptions and properties, keyed by "STEP.KEY".
 declare -A step_properties
 
-# Describes the step that the function NAME runs. A comment in ./test has the keys.
+# Registers the step implemented by the function NAME. The keys are documented in ./test.
 step() { # name description [key=value…]
     local name=$1 setting
     step_names+=("$name")
@@ -34,7 +33,7 @@ step() { # name description [key=value…]
     done
 }
 
-# Prints a property of a step, or nothing if the step does not have it.
+# Prints a step's property, or nothing if it isn't set.
 property() { # step key
     echo "${step_properties[$1.$2]-}"
 }
@@ -72,14 +71,14 @@ select_suite() { # suite
     done
 }
 
-# Exits with 64 (EX_USAGE) if a name is unknown, before a typing error has cost a build.
+# Selects steps by name. Exits with 64 (EX_USAGE) on an unknown name, so that a typo doesn't cost a build.
 select_steps() { # steps…
     local name
     for name; do
         if ! contains "$name" "${step_names[@]}"; then
-            # Somebody who has forgotten the word `bucket` may have passed a URL with a secret.
+            # Redact URLs. A user who forgot the word `bucket` may have passed one that contains a secret.
             echo "${name/:\/\/*/://…} is no step of ./test:" >&2
-            # The usage is the first paragraph of ./test.
+            # Print the first paragraph of ./test's header comment as the usage.
             sed -n '2,/^#$/s/^# //p' test >&2
             exit 64
         fi
@@ -87,7 +86,7 @@ select_steps() { # steps…
     selected_steps=("$@")
 }
 
-# Prints the words that the selected steps have in a property, each once and on a line of its own.
+# Prints the distinct words in a property across all selected steps, one per line.
 needs_of_selected_steps() { # key
     local name word
     for name in "${selected_steps[@]}"; do
@@ -98,9 +97,9 @@ needs_of_selected_steps() { # key
 # --- emulators ---------------------------------------------------------------
 
 emulators_log=$PWD/target/stores.log
-# The pid of the job that starts the emulators, until a step has waited for it.
+# The pid of the background job that starts the emulators. Cleared once a step has waited for it.
 emulators_job=
-# Emulators that ran before ./test are the developer's, and keep running afterwards.
+# Whether to stop the emulators at exit. If they were running before ./test, they're the developer's and we leave them.
 owns_emulators=false
 
 # Installs and starts the emulators in the background, while the first steps compile.
@@ -118,8 +117,8 @@ start_emulators() {
     emulators_job=$!
 }
 
-# Waits until the emulators run, and exports their URLs. A step calls this after its build, so that
-# the two overlap.
+# Waits until the emulators are running, and exports their URLs. Steps call this after building, so that the build
+# overlaps with emulator startup.
 await_emulators() {
     if [[ -n $emulators_job ]] && ! wait "$emulators_job"; then
         cat "$emulators_log"
@@ -127,13 +126,13 @@ await_emulators() {
     fi
     emulators_job=
     eval "$(localstack/env.sh)"
-    # With CI=true, Python's tests fail if a store or a program is missing. Otherwise they would be skipped.
+    # CI=true makes the Python tests fail, rather than skip, if a store or program is missing.
     export CI=true
 }
 
 stop_emulators() {
-    # An early step may fail while the job still runs. It would then start emulators after we have
-    # stopped them.
+    # An early step can fail while the startup job is still running. Wait for the job, or it would start emulators after
+    # we've stopped them.
     [[ -z $emulators_job ]] || wait "$emulators_job" || true
     if $owns_emulators; then
         localstack/down.sh >/dev/null
@@ -142,17 +141,17 @@ stop_emulators() {
 
 # --- running steps -----------------------------------------------------------
 
-# What the steps have not tested. The run ends by printing it.
+# Descriptions of what the steps didn't test, printed at the end of the run.
 left_out=()
 
-# A line for each step that has run, with its times.
+# One line of timings for each step that has run.
 step_times=()
 
-# The steps of a long suite that have failed.
+# The steps that failed, when running a long suite.
 failed_steps=()
 
-# Sets `processor_seconds` to the processor time of all children that have ended. The emulators are not among
-# them. `times` has to write to a file, because in a pipe it would count the children of a new shell.
+# Sets `processor_seconds` to the CPU time used by all children that have exited, which excludes the emulators. `times`
+# must write to a file: in a pipeline, it would run in a subshell and count that shell's children instead.
 read_processor_time() {
     local file
     file=$(mktemp)
@@ -161,8 +160,8 @@ read_processor_time() {
     rm "$file"
 }
 
-# Runs a step as `./test STEP`, and notes whether it has failed. A subshell would not do: in a condition, bash
-# ignores `set -e`, so a step would pass whenever its last command does.
+# Runs a step as `./test STEP`, and records whether it failed. A subshell wouldn't work: bash ignores `set -e` inside a
+# condition, so the step would pass whenever its last command did.
 run_in_own_process() { # step
     local file
     file=$(mktemp)
@@ -203,7 +202,7 @@ print_summary() {
 }
 
 main() { # the arguments of ./test
-    # A long suite sets the variable for its steps. A ./test that such a step starts must not inherit it.
+    # A long suite sets LEFT_OUT_FILE for each of its steps. Unset it, so that a nested ./test doesn't inherit it.
     local left_out_file=${LEFT_OUT_FILE-}
     unset LEFT_OUT_FILE
 
@@ -223,8 +222,8 @@ main() { # the arguments of ./test
     fi
 
     export RUST_BACKTRACE="${RUST_BACKTRACE:-0}"
-    # Many container images set this. We install Python packages without compiling them, so each of the
-    # hundreds of processes that the tests start would compile all that it imports again.
+    # Many container images set this variable. We install Python packages without compiling them, so with it set, each
+    # of the hundreds of test processes would recompile everything it imports.
     unset PYTHONDONTWRITEBYTECODE
 
     local system_packages
@@ -235,14 +234,14 @@ main() { # the arguments of ./test
     require_system_tools "${system_packages[@]}"
     install_common_tools
     if $is_long_suite; then
-        # A program that catches Ctrl-C would look like a step that has failed, and the next one would begin.
+        # Exit on Ctrl-C. If a program caught the signal, its step would just look failed and the next step would start.
         trap 'exit 130' INT
     else
         start_emulators
     fi
 
     if [[ -n $left_out_file ]]; then
-        # The suite prints the heading and the summary.
+        # We're running one step of a long suite. The parent process prints the heading and the summary.
         "$first"
         ((${#left_out[@]} == 0)) || printf '%s\n' "${left_out[@]}" >"$left_out_file"
         return

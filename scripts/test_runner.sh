@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests what scripts/runner.sh does when a step fails, on a ./test with made-up steps.
+# Tests how scripts/runner.sh handles a failing step, using a ./test with fake steps.
 set -euo pipefail
 export RUNNER
 RUNNER=$(realpath "$(dirname "$0")/runner.sh")

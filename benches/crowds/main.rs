@@ -1,13 +1,15 @@
-//! Measures crowds: many new processes that ask for one lock at the same moment.
+//! Benchmarks crowds: many new processes that all try to acquire one lock at the same moment.
 //!
-//! A *scene* says what each process does, and a *trial* runs it once, with one store, size and
-//! seed. The processes and the store are simulated in virtual time, so the results do not depend on
-//! the speed of this host. Each trial has a child process of its own, which gets the trial and
-//! prints its outcome as JSON. For a *baseline*, that child is this program as built with the
-//! library of another commit. `benches/run.sh crowds --help` lists the options and the scenes.
+//! A *scene* defines what each process does, and a *trial* is one run of a scene with a given
+//! store, crowd size and seed. The processes and the store are simulated in virtual time, so the
+//! results don't depend on the speed of the host.
 //!
-//! With `speed` instead of `crowds` as its first argument, the program measures
-//! [steady traffic](speed) in the same way.
+//! Each trial runs in its own child process, which takes the trial as an argument and prints the
+//! outcome as JSON. To measure a *baseline*, the child is this same program built against the
+//! library from another commit.
+//!
+//! `benches/run.sh crowds --help` lists the options and scenes. If the first argument is `speed`
+//! instead of `crowds`, the program benchmarks [steady traffic](speed) in the same way.
 
 mod options;
 mod runner;
@@ -46,12 +48,13 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Passes the JSON of `input` to `run`, and prints the outcome as JSON.
+/// Parses `input` as JSON, passes it to `run`, and prints the outcome as JSON.
 fn run_as_child<I: DeserializeOwned, O: Serialize>(
     input: &str,
     run: fn(I) -> Result<O>,
 ) -> Result<()> {
-    // Tokio catches the panic of a task, and the trial would look as if that process had finished.
+    // Exit on any panic. Otherwise tokio would catch a task's panic, and the simulated process
+    // would appear to have finished normally.
     let print_panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print_panic(panic);

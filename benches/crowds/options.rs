@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line parsing for `crowds`.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -56,7 +56,7 @@ impl Options {
         Ok(options)
     }
 
-    /// The cases of a scene that we measure.
+    /// Returns the cases of `scene` that don't exceed `--max-size`.
     pub(crate) fn cases(&self, scene: &Scene) -> impl Iterator<Item = Case> {
         scene.cases.iter().copied().filter(|case| case.size <= self.max_size)
     }

@@ -1,25 +1,25 @@
 #!/usr/bin/env python3
-"""Repeats scenes of `benches/run.sh crowds` and `speed` with real processes of the Python package, in real time.
+"""Runs scenes from `benches/run.sh crowds` and `speed` in real time, with real processes that use the Python package.
 
-The processes talk to an emulator of S3 through the program `fault-proxy`, which delays every request and limits
-the writes of each object. `python3` must be able to import the package, for example through PYTHONPATH.
+The processes reach an S3 emulator through `fault-proxy`, which delays every request and rate-limits writes to each
+object. The package must be importable by `python3`, for example through PYTHONPATH.
 
     localstack/up.sh ministack && eval "$(localstack/env.sh)"
     cargo build --profile verify -p leaselock-test-support --bin fault-proxy
     benches/crowds/real.py --size 128 --store strict
     benches/crowds/real.py --size 8 --stalls --dates exact --scene once --scene turns
 
-In the scenes `readers` and `lock`, each process makes one call. In `turns` each takes one lock 16 times, and
-in `once` each makes 250 payments with new keys.
+In the `readers` and `lock` scenes, each process makes one call. In `turns`, each process acquires the same lock 16
+times. In `once`, each makes 250 payments with new keys.
 
-Expect longer times than in the simulation: the proxy delays a read as long as a write, and all processes and the
-emulator share this host's processors. The proxy counts requests by their method, so a listing counts as a GET.
+Expect slower results than in the simulation: the proxy delays reads as much as writes, and the processes and the
+emulator all share this host's CPUs. The proxy counts requests by HTTP method, so a listing counts as a GET.
 
-With --bucket, they talk directly to the store in LEASELOCK_TEST_BUCKET, and nothing counts their requests.
-`./test bucket` does that, and deletes their objects afterwards.
+With --bucket, the processes connect directly to the store in LEASELOCK_TEST_BUCKET, and requests aren't counted.
+`./test bucket` uses this mode, and deletes the objects afterwards.
 
-Exits with 1 if two processes held the lock at once. With --bucket, also if a process has not finished or has not got
-its lock.
+Exits with 1 if two processes held the lock at once. With --bucket, it also exits with 1 if any process didn't finish or
+didn't acquire its lock.
 """
 
 import argparse
@@ -43,21 +43,21 @@ import leaselock
 
 ROOT = Path(__file__).resolve().parents[2]
 STORES = ["s3", "gcs", "strict"]
-# How long a holder works in each scene, in seconds.
+# How long the lock is held in each scene, in seconds.
 HOLDS = {"readers": 5, "lock": 0, "turns": 0, "once": 0}
 DEFAULT_SCENES = ["readers", "lock"]
-# How many calls each process makes, where it is more than one.
+# Calls per process, for the scenes that make more than one.
 CALLS = {"turns": 16, "once": 250}
-# A forked process shares the memory of the imported package, which matters for a hundred of them.
+# Forked processes share the imported package's memory, which matters when there are a hundred of them.
 PROCESSES = multiprocessing.get_context("fork")
 
 
 @dataclasses.dataclass
 class Report:
-    """What became of one call. Times are those of `time.monotonic`, which all processes of a host share."""
+    """The outcome of one call. Times come from `time.monotonic`, which is shared by all processes on a host."""
 
     started: float
-    # When it acquired, and when its work was done.
+    # When the lock was acquired, and when the work finished.
     entered: float | None = None
     left: float | None = None
     returned: float | None = None
@@ -117,11 +117,11 @@ def main():
 
 
 def run_on_bucket(url, options):
-    """Runs the scenes one after the other below the prefix of `url`, and returns the exit code."""
+    """Runs the scenes in sequence under the prefix in `url`, and returns the exit code."""
     has_passed = True
     check_store(url)
     for scene in options.scene or DEFAULT_SCENES:
-        # Two holders that do no work would hardly ever be seen to overlap.
+        # Hold the lock for at least 0.2 s. Without any work, we would almost never catch two holders overlapping.
         reports = run_crowd(scene, url, options.size, max(HOLDS[scene], 0.2), options.limit)
         print_summary(scene, "bucket", options, reports, requests=None)
         if violation := find_violation(scene, reports):
@@ -134,9 +134,9 @@ def run_on_bucket(url, options):
 
 @contextlib.contextmanager
 def run_proxy(program, upstream, options):
-    """Runs `fault-proxy` with these options, and yields its address."""
+    """Starts `fault-proxy` with `options`, and yields its address."""
     command = [program, "--upstream", upstream, *options]
-    # It would end at once if it inherited an empty standard input.
+    # Give the proxy a pipe as stdin. If it inherited an empty stdin, it would exit immediately.
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as proxy:
         try:
             address = proxy.stdout.readline().removeprefix("listening on ").strip()
@@ -148,21 +148,21 @@ def run_proxy(program, upstream, options):
 
 
 def count_requests(proxy):
-    """Returns the requests until now, by method and status: for example, "PUT 503"."""
+    """Returns the request counts so far, keyed by method and status, such as "PUT 503"."""
     with contextlib.closing(http.client.HTTPConnection(proxy, timeout=60)) as connection:
         connection.request("GET", "/fault-proxy/requests")
         return collections.Counter(json.load(connection.getresponse()))
 
 
 def check_store(url):
-    """Leaves the cached result of the store's check, as on a bucket that is in use."""
+    """Runs the store check so that its result is cached, as it would be on a bucket that's already in use."""
 
     def take_first_lock():
         store = leaselock.open(url)
         store.lock("first").acquire().release()
         store.shutdown()
 
-    # In a child, so that the crowd inherits no state of the library from us.
+    # Use a child process, so that the crowd doesn't inherit any library state from us.
     process = PROCESSES.Process(target=take_first_lock)
     process.start()
     process.join()
@@ -171,7 +171,7 @@ def check_store(url):
 
 
 def run_crowd(scene, url, size, hold, limit):
-    """Returns the reports of all calls of the processes that have finished within the limit."""
+    """Runs the crowd, and returns a report for each call made by the processes that finish within `limit` seconds."""
     start = PROCESSES.Barrier(size)
     finished = PROCESSES.Queue()
     crowd = [
@@ -187,7 +187,7 @@ def run_crowd(scene, url, size, hold, limit):
         try:
             reports.extend(finished.get(timeout=1))
         except queue.Empty:
-            # The others are daemons, so they end with us.
+            # The remaining processes are daemons, so they are terminated when we exit.
             if any(process.exitcode for process in crowd):
                 sys.exit("a process has crashed")
     for process in crowd:

@@ -1,4 +1,4 @@
-//! Runs each trial in a child process, which is either this program or the baseline's.
+//! Runs each trial in a child process, using either the current build or the baseline build.
 
 use std::collections::HashMap;
 use std::fs::{self, OpenOptions};
@@ -13,7 +13,7 @@ use crate::simulation::measurement::Measurement;
 use crate::simulation::traffic::Experiment;
 use crate::simulation::{Outcome, Trial};
 
-/// This program, built with some version of the library.
+/// A build of this program against one version of the library.
 pub(crate) struct Runner {
     program: PathBuf,
     cache: Option<Cache>,
@@ -24,17 +24,18 @@ impl Runner {
         Ok(Self { program: std::env::current_exe()?, cache: None })
     }
 
-    /// A baseline never changes, so we keep its results in a file beside the program.
+    /// Creates a runner for a baseline. Baselines never change, so results are cached in a file
+    /// next to `program`.
     pub(crate) fn of_baseline(program: PathBuf) -> Result<Self> {
         let cache = Cache::load(program.with_extension("results"))?;
         Ok(Self { program, cache: Some(cache) })
     }
 
-    /// Runs the trial with the seeds from 1 to `seeds`, and returns the worst of each figure.
+    /// Runs the trial with seeds 1 to `seeds`, and returns the worst value of each figure.
     pub(crate) fn worst_of(&mut self, trial: Trial, seeds: u64) -> Result<Outcome> {
         let mut worst = self.run(Trial { seed: 1, ..trial })?;
         for seed in 2..=seeds {
-            // A trial that is given up takes the most real time, and no seed can do worse.
+            // Stop early: abandoned trials take the most real time, and no seed can do worse.
             if worst.is_given_up {
                 break;
             }
@@ -56,7 +57,8 @@ impl Runner {
         Ok(outcome)
     }
 
-    /// Returns what the program prints for this option and its `input`, which is JSON too.
+    /// Runs the program with `option` and the JSON `input`, and parses the JSON that it prints.
+    /// Uses the cached output if there is one.
     fn run_child<T: DeserializeOwned>(&mut self, option: &str, input: &str) -> Result<T> {
         if let Some(outcome) = self.cache.as_ref().and_then(|cache| cache.outcomes.get(input)) {
             return Ok(serde_json::from_str(outcome)?);
@@ -85,11 +87,13 @@ impl Runner {
     }
 }
 
-/// Takes the worse of each figure, which may come from different seeds.
+/// Combines two outcomes by taking the worse value of each figure, so the result may mix figures
+/// from different seeds.
 fn worse_of(one: Outcome, other: Outcome, trial: &Trial) -> Outcome {
     let failures = |outcome: &Outcome| outcome.failed_calls.values().sum::<usize>();
     let has_more_failures = failures(&other) > failures(&one);
-    // For readers and permits, more at once is better. For a lock, two is the worst.
+    // For readers and permits, more concurrent holders is better. For an exclusive lock, a second
+    // holder is the worst possible result.
     let most_holders = if trial.permits() == 1 {
         one.most_holders.max(other.most_holders)
     } else {
@@ -108,7 +112,8 @@ fn worse_of(one: Outcome, other: Outcome, trial: &Trial) -> Outcome {
     }
 }
 
-/// A file with a line for each trial: the trial and its outcome as JSON, with a tab between them.
+/// A file of cached results. Each line holds a trial and its outcome, both as JSON, separated by a
+/// tab.
 struct Cache {
     path: PathBuf,
     outcomes: HashMap<String, String>,
@@ -123,7 +128,7 @@ impl Cache {
     }
 
     fn insert(&mut self, trial: String, outcome: &str) -> Result<()> {
-        // One write for the whole line, so that concurrent runs can share the file.
+        // Append the whole line in a single write, so that concurrent runs can share the file.
         let line = format!("{trial}\t{outcome}\n");
         OpenOptions::new()
             .create(true)

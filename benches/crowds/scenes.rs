@@ -1,4 +1,4 @@
-//! The scenes of `benches/run.sh crowds`, some of which `docs/internals/performance.md` shows.
+//! The scenes for `benches/run.sh crowds`. Some appear in `docs/internals/performance.md`.
 
 use crate::simulation::StoreModel::{Gcs, S3, Strict};
 use crate::simulation::{Primitive, StoreModel, Workload};
@@ -10,7 +10,7 @@ pub(crate) struct Scene {
     pub(crate) cases: &'static [Case],
 }
 
-/// A scene on one store with one number of processes.
+/// A store and a number of processes to run a scene with.
 #[derive(Clone, Copy)]
 pub(crate) struct Case {
     pub(crate) store: StoreModel,

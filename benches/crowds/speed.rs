@@ -1,4 +1,5 @@
-//! `benches/run.sh speed`: scenes with steady traffic or slow requests, and their table.
+//! Implements `benches/run.sh speed`: runs scenes with steady traffic or slow requests, and prints
+//! a table of results.
 
 use std::path::PathBuf;
 
@@ -32,7 +33,7 @@ const LEGEND: &str = "\
 baseline / create/delete. They count the requests of one call with its release, or of a standby in a
 minute. `writes` includes listings, and `price` is in dollars for a million times these requests on S3.";
 
-/// The title and the width of each column.
+/// Each column's title and width.
 const COLUMNS: [(&str, usize); 10] = [
     ("scene", 16),
     ("unit", 5),
@@ -243,7 +244,7 @@ const SCENES: &[Scene] = &[
     },
 ];
 
-/// These take minutes, so they only run if `--scenes` names them.
+/// These scenes take minutes, so they run only when named in `--scenes`.
 const BATCH_SCENES: &[Scene] = &[
     Scene {
         name: "batch",
@@ -326,7 +327,8 @@ impl Scene {
         scene.ok_or_else(|| format!("unknown scene '{name}'; see --help").into())
     }
 
-    /// Takes the worst of each figure, which may come from different seeds.
+    /// Runs the scene with each seed, and returns the worst value of each figure. The values may
+    /// come from different seeds.
     fn measure(&self, runner: &mut Runner, uses_library: bool, seeds: u64) -> Result<Measurement> {
         let Self { traffic, has_stalls, .. } = *self;
         let mut run = |seed| runner.measure(Experiment { traffic, uses_library, has_stalls, seed });
@@ -353,7 +355,8 @@ impl Scene {
         !matches!(self.traffic, Traffic::HeldLeases)
     }
 
-    /// The create/delete lock has no batches, readers or permits.
+    /// Whether the create/delete lock can run this scene. It doesn't support batches, readers or
+    /// permits.
     fn suits_create_delete(&self) -> bool {
         self.sends_requests() && !matches!(self.traffic, Traffic::Batch(_) | Traffic::Service(_))
     }

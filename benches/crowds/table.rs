@@ -1,10 +1,10 @@
-//! The results as a Markdown table. Its columns have fixed widths, so that we can print each row as
-//! soon as it is measured.
+//! Prints the results as a Markdown table. Column widths are fixed, so that each row can be printed
+//! as soon as it's measured.
 
 use crate::scenes::Scene;
 use crate::simulation::{Outcome, Trial};
 
-/// The title and the width of each column.
+/// Each column's title and width.
 const COLUMNS: [(&str, usize); 10] = [
     ("scene", 10),
     ("store", 6),
@@ -22,7 +22,7 @@ const LEGEND: &str = "\
 Times are seconds from the last start, and the starts are spread over `spread` seconds. Requests
 are the mean of a process, and `writes` includes listings.";
 
-/// The worst results of one case and one spread of starts, over all seeds.
+/// The worst results across all seeds, for one case and one spread of start times.
 pub(crate) struct Row {
     pub(crate) scene: &'static Scene,
     pub(crate) trial: Trial,
@@ -68,7 +68,7 @@ pub(crate) fn print_descriptions(scenes: &[&Scene]) {
     }
 }
 
-/// Prints a row of a table whose `columns` have these titles and widths.
+/// Prints one table row, padding each cell to the width given in `columns`.
 pub(crate) fn print_cells<const N: usize>(columns: &[(&str, usize); N], cells: [String; N]) {
     let pad = |(cell, &(_, width)): (&String, &(&str, usize))| format!("{cell:width$}");
     let cells: Vec<_> = cells.iter().zip(columns).map(pad).collect();

@@ -1,6 +1,6 @@
-// Runs the competitors in turns, and prints their figures and our targets: node compare.mjs FOLDER ROUNDS
+// Runs each competitor in turn, and prints the results and our targets. Usage: node compare.mjs FOLDER ROUNDS
 //
-// run.sh has started the servers, and has put the bundled competitors and the certificates into FOLDER.
+// Expects run.sh to have started the servers, and to have put the bundled competitors and the certificates in FOLDER.
 import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
@@ -12,14 +12,14 @@ import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 
 const FURTHER_LOCKS = 200;
-// A cold start varies more than the mean of many locks, so it is measured more often.
+// A single cold start is noisier than the mean over many locks, so take more samples of it.
 const STARTS_PER_ROUND = 5;
 const NEIGHBOURS = 2_000;
 
 const folder = process.argv[2];
 const rounds = Number(process.argv[3]);
 
-/** Returns an address at which the server on `port` can be reached over TLS, as a real one would be. */
+/** Puts a TLS relay in front of the server on `port`, since a real server would use TLS. Returns its address. */
 async function behindTls(port) {
   const options = {
     key: readFileSync(`${folder}/server.key`),
@@ -27,14 +27,14 @@ async function behindTls(port) {
     noDelay: true,
   };
   const relay = createServer(options, (client) => {
-    // Competitors exit without closing their connections, so errors are expected.
+    // Ignore errors, which are expected because competitors exit without closing their connections.
     pipeline(client, connect({ host: "127.0.0.1", port, noDelay: true }), client, () => {});
   });
   await once(relay.listen(0, "127.0.0.1").unref(), "listening");
   return `127.0.0.1:${relay.address().port}`;
 }
 
-/** Returns the variables with which a competitor finds an emulator. */
+/** Returns the environment variables that point a competitor at an emulator. */
 async function variablesOf(storeUrl) {
   const options = new URL(storeUrl).searchParams;
   return {
@@ -45,7 +45,7 @@ async function variablesOf(storeUrl) {
   };
 }
 
-/** Creates the table of Powertools. ministack does not check signatures. */
+/** Creates the DynamoDB table for Powertools. The request is unsigned, because ministack doesn't check signatures. */
 async function createTable(storeUrl) {
   const response = await fetch(new URL(storeUrl).searchParams.get("aws_endpoint"), {
     method: "POST",
@@ -85,7 +85,7 @@ const minio = await variablesOf(process.env.LEASELOCK_TEST_MINIO);
 const redis = { REDIS_URL: `rediss://${await behindTls(process.env.REDIS_PORT)}` };
 await createTable(process.env.LEASELOCK_TEST_MINISTACK);
 
-// Everybody trusts our authority beside the usual ones, because loading those is part of a cold start.
+// Every competitor trusts our CA in addition to the default CAs, because loading those is part of a cold start.
 const nodeTrust = { NODE_EXTRA_CA_CERTS: `${folder}/authority.pem` };
 const systemTrust = { SSL_CERT_FILE: `${folder}/all-authorities.pem` };
 
@@ -109,9 +109,10 @@ const targets = [
   ["the same on MinIO", "further", lockOnMinio, clientS3OnMinio, 0.75],
 ];
 
-// These runs do not count. They fill the page cache, and leaselock checks each store at its first use.
+// Warm-up runs, which aren't recorded. They fill the page cache, and get leaselock's first-use store check out of the
+// way.
 for (const each of competitors) await measure(each, 1);
-// A released lock keeps its record, and the time for a new name must not grow with the others.
+// Fill MinIO with records. Released locks keep theirs, and these must not make locking a new name slower.
 await measure(lockOnMinio, NEIGHBOURS);
 
 for (let round = 0; round < rounds; round++) {

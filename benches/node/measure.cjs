@@ -1,16 +1,17 @@
-// Measures one competitor in a process of its own, and prints the figures as JSON: node measure.cjs FILE LOCKS
+// Measures one competitor in its own process, and prints the results as JSON. Usage: node measure.cjs FILE LOCKS
 //
-// FILE exports `cycle(name)`, which acquires and releases a lock. We call it once, and then LOCKS more times, always
-// with a new name. This script imports as little as it can, because a competitor would get such a module for free.
+// FILE must export `cycle(name)`, which acquires and releases a lock. We call it once for the cold start, and then
+// LOCKS more times, with a new name each time. Keep this script's imports to a minimum: a competitor gets any module
+// that we've already loaded for free.
 const { readFileSync } = require("node:fs");
 
-// This includes all threads, and so those of an addon.
+// Returns the CPU time of all threads, including those of native addons.
 function processorMs() {
   const { user, system } = process.cpuUsage();
   return (user + system) / 1000;
 }
 
-// `process.resourceUsage().maxRSS` would begin with the memory of the parent.
+// Don't use `process.resourceUsage().maxRSS`, which starts out at the parent process's memory usage.
 function peakMb() {
   return readFileSync("/proc/self/status", "utf8").match(/VmHWM:\s+(\d+) kB/)[1] / 1024;
 }
@@ -30,7 +31,7 @@ async function main(file, locks) {
   for (let done = 0; done < locks; done++) await cycle(newName());
   const further = locks > 0 ? (processorMs() - first) / locks : null;
 
-  // The connection to Redis would keep the process alive.
+  // Exit explicitly, because the Redis connection would keep the process alive.
   process.stdout.write(JSON.stringify({ coldStart: first - start, memory, further }), () => process.exit());
 }
 

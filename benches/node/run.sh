@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
-# `benches/run.sh node`: compares the Node.js package with the AWS SDK, Powertools and redlock, and prints the tables of
-# docs/internals/performance.md. It takes about five minutes after the build, and needs Debian or Ubuntu with openssl.
+# Implements `benches/run.sh node`: compares the Node.js package with the AWS SDK, Powertools and redlock, and prints
+# the tables for docs/internals/performance.md. Takes about five minutes after the build. Needs Debian or Ubuntu with
+# openssl.
 #
-#   --rounds N          each has five cold starts and one series of further locks for each competitor (default: 5)
-#   --packages FOLDER   measures the two npm packages in this folder, instead of building them
+#   --rounds N          run N rounds (default: 5); a round gives each competitor five cold starts and one series of
+#                       further locks
+#   --packages FOLDER   measure the two npm packages in FOLDER instead of building them
 set -euo pipefail
 
 die() {
@@ -28,7 +30,7 @@ cd "$(dirname "$0")/../.."
 . benches/servers.sh
 
 work=$(mktemp -d)
-# The run starts its own emulators, because it counts on the number of names in them.
+# Start private emulators, because the benchmark depends on how many lock names they contain.
 export LEASELOCK_LOCALSTACK_DIR=$work/localstack
 stop() {
   stop_servers
@@ -46,8 +48,8 @@ if [[ -z $tarballs ]]; then
 fi
 npm install --offline --no-audit --no-fund --loglevel=error --prefix "$work" "$tarballs"/leaselock-*.tgz
 
-# The peers get the fastest start that we know: one minified file, without the code that they do not use. leaselock
-# is loaded as npm has installed it, and in one more run from such a bundle.
+# Give the peers the fastest startup we know of: a single minified, tree-shaken file. leaselock is loaded as installed
+# by npm, with one extra run from the same kind of bundle.
 bundle=("$NODE_PATH/.bin/esbuild" --bundle --minify --platform=node '--main-fields=module,main' --log-level=warning)
 "${bundle[@]}" benches/node/competitors/*.mjs --external:leaselock --outdir="$work"
 NODE_PATH=$work/node_modules "${bundle[@]}" benches/node/competitors/once.mjs --loader:.node=copy --outdir="$work/bundled"

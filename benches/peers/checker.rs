@@ -1,5 +1,6 @@
-//! A check of mutual exclusion: each holder also locks a file with `flock`, which fails if another holder
-//! has locked it. So a competitor with two holders at once fails, whatever its rate is.
+//! Checks mutual exclusion. Each holder also takes an `flock` on a file, which fails if another
+//! holder has the file locked. A competitor that allows two holders at once therefore fails,
+//! however fast it is.
 
 use std::fs::{File, OpenOptions};
 
@@ -7,11 +8,11 @@ use anyhow::{Context, Result};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-/// One contender's handle of the file.
+/// One contender's handle to the shared file.
 pub struct Checker(File);
 
 impl Checker {
-    /// All processes that pass the same `name` share a file.
+    /// Opens the file for `name`. All processes that pass the same `name` share one file.
     pub fn of(name: &str) -> Result<Self> {
         let directory = std::env::var("PEERS_CHECKER").context("PEERS_CHECKER")?;
         std::fs::create_dir_all(&directory)?;
@@ -20,10 +21,10 @@ impl Checker {
         Ok(Self(open))
     }
 
-    /// Call this after the lock was acquired.
+    /// Locks the file. Call this after acquiring the lock under test.
     ///
     /// # Errors
-    /// Another holder has not left yet.
+    /// Fails if another holder hasn't called `leave` yet.
     pub fn enter(&self) -> Result<()> {
         match flock(&self.0, FlockOperation::NonBlockingLockExclusive) {
             Err(Errno::WOULDBLOCK) => Err(anyhow::anyhow!("two held the lock at once")),
@@ -31,7 +32,7 @@ impl Checker {
         }
     }
 
-    /// Call this before the lock is released.
+    /// Unlocks the file. Call this before releasing the lock under test.
     pub fn leave(&self) -> Result<()> {
         Ok(flock(&self.0, FlockOperation::Unlock)?)
     }

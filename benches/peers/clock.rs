@@ -1,13 +1,14 @@
-//! The clock that all processes of this host share.
+//! A clock that is shared by all processes on this host.
 
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Nanoseconds since the host started, with suspended time.
+/// Nanoseconds since boot, including time spent suspended.
 pub type Nanos = u64;
 
-/// `CLOCK_BOOTTIME`: monotonic, equal in all processes, and the clock of leaselock's deadlines.
+/// Reads `CLOCK_BOOTTIME`, which is monotonic and the same in all processes. leaselock uses it for
+/// its deadlines too.
 pub fn now() -> Nanos {
     let time = clock_gettime(ClockId::Boottime);
     (time.tv_sec as u64) * 1_000_000_000 + time.tv_nsec as u64
@@ -23,7 +24,7 @@ pub fn after(duration: Duration) -> Nanos {
 
 pub async fn sleep_until(time: Nanos) {
     let left = time.saturating_sub(now());
-    // A sleep takes up to a millisecond, even with a duration of zero.
+    // Even a zero-length sleep can take up to a millisecond.
     if left > 0 {
         tokio::time::sleep(Duration::from_nanos(left)).await;
     }

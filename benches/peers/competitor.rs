@@ -12,18 +12,18 @@ use crate::competitors::{baseline, baton, naive};
 use crate::lock_client::LockClient;
 use crate::test_store::TestStore;
 
-/// An implementation of a lock.
+/// A lock implementation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// leaselock without options.
+    /// leaselock with default options.
     Leaselock,
-    /// leaselock with its queue.
+    /// leaselock in fair mode, where waiters join the queue immediately.
     Fair,
-    /// An object that is created and deleted.
+    /// A lock that creates an object to acquire, and deletes it to release.
     Naive,
-    /// No lock: each process writes whose turn is next.
+    /// Not a lock: each process writes which process goes next.
     Baton,
-    /// No lock: only the requests that any lock needs.
+    /// Not a lock: sends only the requests that any lock would need.
     Baseline,
     Redis,
     Redlock,
@@ -45,7 +45,7 @@ impl Kind {
         (Self::ZooKeeper, "zookeeper"),
         (Self::Postgres, "postgres"),
     ];
-    /// The lock services with a server.
+    /// The lock services that need a server.
     const PEERS: [Self; 5] =
         [Self::Redis, Self::Redlock, Self::Etcd, Self::ZooKeeper, Self::Postgres];
 
@@ -53,13 +53,13 @@ impl Kind {
         Self::ALL.iter().find(|(kind, _)| *kind == self).map_or("?", |(_, name)| name)
     }
 
-    /// The variable with the address of a peer's server.
+    /// Returns the name of the environment variable that holds this peer's server address.
     fn variable(self) -> String {
         format!("PEERS_{}", self.name().to_uppercase())
     }
 }
 
-/// One competitor: a kind of lock, and its store if it needs one. Its text form is `leaselock:file`.
+/// A kind of lock, plus its store if it needs one. The text form looks like `leaselock:file`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Competitor {
     pub kind: Kind,
@@ -75,7 +75,7 @@ impl Competitor {
         Self { kind, store: None }
     }
 
-    /// The rows of the table that compares leaselock with the lock servers.
+    /// Returns the competitors in the table that compares leaselock with the lock servers.
     pub fn compared() -> Vec<Self> {
         let stores = TestStore::shared();
         let leaselock = stores.iter().map(|store| Self::on(Kind::Leaselock, store));
@@ -83,7 +83,7 @@ impl Competitor {
         leaselock.chain([naive]).chain(Kind::PEERS.map(Self::peer)).collect()
     }
 
-    /// Whether its server or store is running.
+    /// Whether the competitor's server or store is running.
     pub fn is_available(&self) -> bool {
         match &self.store {
             Some(store) => store.is_available(),
@@ -91,7 +91,7 @@ impl Competitor {
         }
     }
 
-    /// Connects. Leases last for `ttl`, if the competitor has leases.
+    /// Connects a client. `ttl` is the lease length, for competitors that have leases.
     pub async fn open(&self, ttl: Duration) -> Result<Arc<dyn LockClient>> {
         let store = || self.store.as_ref().context("needs a store");
         let leaselock = async |waiting| Leaselock::open(waiting, store()?, ttl).await;

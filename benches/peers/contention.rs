@@ -14,21 +14,21 @@ use crate::requests::Requests;
 use crate::results::Figures;
 use crate::statistics::{jain, percentile};
 
-/// How long a call of `lock` may last after the end, if it is not cancel-safe.
+/// How long a `lock` call that isn't cancel-safe may keep running after the window ends.
 const GRACE_PERIOD: Nanos = 10_000_000_000;
 
-/// The waiting times and requests of one contender.
+/// One contender's wait times and request counts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Contender {
     /// The wait before each acquisition, in milliseconds.
     pub waits: Vec<f64>,
-    /// The wait that the end of the measurement cut off, in milliseconds.
+    /// The wait that was still in progress when the measurement ended, in milliseconds.
     pub unfinished_wait: f64,
-    /// Its requests to the store, if they are counted.
+    /// The contender's store requests, if its client counts them.
     pub requests: Option<Requests>,
 }
 
-/// The time in which acquisitions count.
+/// The period during which acquisitions are counted.
 #[derive(Clone, Copy, Debug)]
 pub struct Window {
     pub from: Nanos,
@@ -41,10 +41,10 @@ impl Window {
     }
 }
 
-/// Acquires and releases the lock until the end of `window`, and holds it for `hold` each time.
+/// Acquires and releases the lock in a loop until `window` ends, holding it for `hold` each time.
 ///
 /// # Errors
-/// With a checker: two contenders held the lock at once.
+/// Fails if `checker` detects two contenders holding the lock at once.
 pub async fn contend(
     client: &dyn LockClient,
     name: &str,
@@ -69,7 +69,8 @@ pub async fn contend(
             }
         };
         drop(locking);
-        // An acquisition after the end does not count: it would favour slow competitors.
+        // Don't count an acquisition after the window ends, because that would favour slow
+        // competitors.
         let now = clock::now();
         let waited = millis(now.min(end).saturating_sub(began));
         if now >= end {
@@ -90,7 +91,7 @@ pub async fn contend(
     Ok(contender)
 }
 
-/// Acquires one lock per task, twice. After that all connections are open.
+/// Acquires and releases one lock per task, twice, so that all connections are open afterwards.
 pub async fn warm_up(client: &dyn LockClient, tasks: usize, prefix: &str) -> Result<()> {
     let cycles = (0..tasks).map(|task| async move {
         for _ in 0..2 {
@@ -102,16 +103,16 @@ pub async fn warm_up(client: &dyn LockClient, tasks: usize, prefix: &str) -> Res
     Ok(())
 }
 
-/// The locks that the tasks acquire.
+/// Which locks the tasks acquire.
 #[derive(Clone, Copy)]
 pub enum Locks<'a> {
-    /// One lock for all tasks, with a checker.
+    /// All tasks share this lock, and a `Checker` verifies mutual exclusion.
     Shared(&'a str),
-    /// One lock for each task. Their names begin with this prefix.
+    /// Each task has its own lock, whose name starts with this prefix.
     PerTask(&'a str),
 }
 
-/// Measures `tasks` tasks of this process.
+/// Runs `tasks` contending tasks in this process for `length`, and returns their figures.
 pub async fn tasks(
     client: &Arc<dyn LockClient>,
     tasks: usize,
@@ -134,7 +135,7 @@ pub async fn tasks(
     Ok(figures(&contenders?, length))
 }
 
-/// The figures of all contenders together.
+/// Computes the combined figures for all contenders.
 pub fn figures(contenders: &[Contender], length: Duration) -> Figures {
     let waits = || contenders.iter().map(|contender| &contender.waits);
     let counts: Vec<f64> = waits().map(|waits| waits.len() as f64).collect();
@@ -148,7 +149,7 @@ pub fn figures(contenders: &[Contender], length: Duration) -> Figures {
         ("wait_p99_ms", percentile(&all, 0.99)),
         ("wait_max_ms", longest),
     ];
-    // JSON has no NaN.
+    // Drop non-finite values, because JSON can't represent NaN.
     let finite = figures.into_iter().filter(|(_, value)| value.is_finite());
     finite.map(|(name, value)| (name.to_owned(), value)).collect()
 }

@@ -1,4 +1,4 @@
-//! The memory and the requests of a process that holds many locks.
+//! Measures the memory use and request rate of a process that holds many locks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::lock_client::LockClient;
 use crate::record;
 use crate::test_store::TestStore;
 
-/// Parallel acquisitions.
+/// The number of concurrent acquisitions.
 const CONCURRENCY: usize = 64;
 
 /// How the process holds the locks.
@@ -25,17 +25,18 @@ const CONCURRENCY: usize = 64;
 pub enum HeldBy {
     /// One lease per lock.
     Leases,
-    /// No locks, only their records. The store is in this process, and its memory is not leaselock's.
+    /// Write the records without holding any locks. The store is in this process, so this measures
+    /// memory that shouldn't be attributed to leaselock.
     Records,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Footprint {
-    /// The time to acquire all locks.
+    /// The time taken to acquire all the locks.
     pub seconds: f64,
-    /// The growth of the process.
+    /// The growth in the process's resident memory.
     pub bytes: f64,
-    /// The rate while all locks are held.
+    /// The request rate while all the locks are held.
     pub requests_per_second: f64,
 }
 
@@ -72,12 +73,13 @@ pub async fn measure(
     tokio::time::sleep(length).await;
     let sent = library.requests().unwrap_or_default().since(&before).sum();
     anyhow::ensure!(guards.iter().all(LockGuard::is_held), "some locks were lost");
-    // The process ends next, and the store with it: a release of each lock would only cost time.
+    // Skip the releases, which would only waste time: the process is about to exit, taking the
+    // store with it.
     std::mem::forget((guards, Arc::clone(&objects)));
     Ok(Footprint { seconds, bytes, requests_per_second: sent as f64 / length.as_secs_f64() })
 }
 
-/// The resident memory of this process.
+/// Returns this process's resident set size.
 fn resident_bytes() -> Result<u64> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find(|line| line.starts_with("VmRSS:")).context("VmRSS")?;

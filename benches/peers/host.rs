@@ -1,4 +1,4 @@
-//! A description of the host and of the software versions.
+//! Collects information about the host and the software versions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::results::About;
 
-/// `benches/run.sh` sets a variable with this prefix for each server.
+/// `benches/run.sh` exports each server's version in an environment variable with this prefix.
 const VERSION_PREFIX: &str = "PEERS_VERSION_";
 
 pub fn about(quick: bool, took: Duration, load: &str) -> Result<About> {
@@ -39,13 +39,13 @@ pub fn about(quick: bool, took: Duration, load: &str) -> Result<About> {
     })
 }
 
-/// The load averages over 1, 5 and 15 minutes.
+/// Returns the 1, 5 and 15 minute load averages.
 pub fn load() -> String {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split_whitespace().take(3).collect::<Vec<_>>().join(", ")
 }
 
-/// The value of `name` in a file with lines such as `name: value`.
+/// Looks up `name` in a file of lines like `name: value`.
 fn field(file: &str, name: &str) -> Option<String> {
     let text = std::fs::read_to_string(file).ok()?;
     let line = text.lines().find(|line| line.starts_with(name))?;

@@ -11,13 +11,13 @@ pub trait LockClient: Send + Sync {
     /// Waits for the lock and acquires it.
     async fn lock(&self, name: &str) -> Result<Box<dyn HeldLock>>;
 
-    /// Whether a dropped call of `lock` leaves nothing behind: no request that is half sent, and no
-    /// lock without a holder.
+    /// Whether dropping a `lock` future leaves nothing behind: no half-sent request, and no
+    /// orphaned lock.
     fn lock_is_cancel_safe(&self) -> bool {
         false
     }
 
-    /// The requests of this process to its store, if they are counted.
+    /// Returns this process's store requests so far, or `None` if the client doesn't count them.
     fn requests(&self) -> Option<Requests> {
         None
     }
@@ -26,6 +26,6 @@ pub trait LockClient: Send + Sync {
 /// A lock that this process holds.
 #[async_trait]
 pub trait HeldLock: Send + Sync {
-    /// Releases the lock and waits until the server has confirmed that.
+    /// Releases the lock, and waits for the server's confirmation.
     async fn unlock(self: Box<Self>) -> Result<()>;
 }

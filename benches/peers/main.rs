@@ -1,5 +1,8 @@
-//! `peers`: compares leaselock with other lock services, with a naive lock, and with the raw requests of
-//! its stores. `benches/run.sh` starts the servers and this program. `docs/internals/performance.md` has the results.
+//! The `peers` benchmark compares leaselock with other lock services, with a naive lock, and with
+//! raw requests to its stores.
+//!
+//! `benches/run.sh` starts the servers and runs this program. The results are in
+//! `docs/internals/performance.md`.
 
 mod checker;
 mod clock;
@@ -42,7 +45,7 @@ peers worker NAME[:STORE] TTL-IN-MILLISECONDS
     runs one of the processes that `measure` starts";
 
 fn main() -> Result<()> {
-    // For the clients of stores that leaselock does not open.
+    // Store clients that aren't opened through leaselock need a default crypto provider.
     #[allow(deprecated, reason = "the competitors get the provider that leaselock has here")]
     rustls::crypto::ring::default_provider().install_default().expect("is the first provider");
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -50,7 +53,7 @@ fn main() -> Result<()> {
     match *arguments {
         ["worker", competitor, ttl] => {
             let ttl = Duration::from_millis(ttl.parse()?);
-            // Many workers run at once, so each has only one thread.
+            // Many workers run at once, so give each a single thread.
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(worker_main::main(&competitor.parse()?, ttl))
         }
@@ -119,7 +122,7 @@ async fn measure(options: Options) -> Result<()> {
         if options.only.is_empty() || options.only.iter().any(|name| name == scenario) {
             eprintln!("{scenario} ({} s)", clock::since(began).as_secs());
             scenarios::run(scenario, &mut run).await?;
-            // Written after each scenario, so that an interrupted run leaves results.
+            // Save after each scenario, so that an interrupted run still leaves results.
             let about = host::about(run.plan.quick, clock::since(began), &load)?;
             if options.update {
                 let update = format!("{} at commit {}", about.date, about.commit);

@@ -1,31 +1,32 @@
-//! The amounts of a run: rounds, cycles and times.
+//! The size of a run: how many rounds and cycles to measure, and for how long.
 
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub quick: bool,
-    /// Each round runs every competitor once.
+    /// The number of rounds. Each round runs every competitor once.
     pub rounds: usize,
-    /// Rounds of the slow scenarios.
+    /// The number of rounds for slow scenarios.
     pub long_rounds: usize,
-    /// Cycles in a round with a lock that this process used before.
+    /// Cycles per round on a lock that this process has used before.
     pub warm_cycles: usize,
-    /// Cycles in a round with new locks.
+    /// Cycles per round on new locks.
     pub cold_cycles: usize,
-    /// How long a rate is measured.
+    /// How long to measure a rate for.
     pub window: Duration,
-    /// The same if contenders may wait for each other for seconds.
+    /// Replaces `window` when contenders may wait seconds for each other.
     pub contention_window: Duration,
     pub handoffs: usize,
     pub takeovers: usize,
-    /// How long many locks are held: a multiple of the 10 s between their renewals.
+    /// How long the `held` scenario holds its locks. This is a multiple of their 10 s renewal
+    /// interval.
     pub footprint_window: Duration,
     pub held_locks: usize,
     pub latency_rounds: usize,
     pub latency_cycles: usize,
     pub latency_handoffs: usize,
-    /// How long a rate is measured on a high-latency store.
+    /// Replaces `window` on a high-latency store.
     pub cloud_window: Duration,
 }
 

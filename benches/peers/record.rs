@@ -1,4 +1,5 @@
-//! Objects as large as leaselock's records, for competitors that write without it.
+//! Generates objects the same size as leaselock's records, for competitors that write to the store
+//! directly.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,11 +11,11 @@ use object_store::memory::InMemory;
 use object_store::{ObjectStore, PutPayload};
 use tokio::sync::OnceCell;
 
-/// The largest number of past holders in a record.
+/// The maximum number of past holders in a record.
 const HISTORY: usize = 16;
 
-/// An object as large as the record of a held lock that was held `held_before` times before. The bytes
-/// are new each time, because some stores derive the ETag from them.
+/// Returns a body the size of a held lock's record after `held_before` earlier holds. The contents
+/// are different each time, because some stores derive the ETag from them.
 pub async fn body(held_before: usize) -> Result<PutPayload> {
     static SIZES: OnceCell<Vec<usize>> = OnceCell::const_new();
     static NUMBER: AtomicU64 = AtomicU64::new(0);

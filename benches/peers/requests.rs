@@ -1,4 +1,4 @@
-//! Counts of the requests to a store.
+//! Counts requests to a store.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,13 @@ use tokio::net::TcpStream;
 
 use crate::results::Figures;
 
-/// Requests by kind and outcome.
+/// Request counts, keyed by kind and outcome.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Requests(BTreeMap<String, u64>);
 
 impl Requests {
-    /// Asks the `fault-proxy` at this address for the requests of all its clients until now.
+    /// Fetches the request counts so far, across all clients, from the `fault-proxy` at address
+    /// `proxy`.
     pub async fn through(proxy: &str) -> Result<Self> {
         let mut stream = TcpStream::connect(proxy).await?;
         stream.write_all(b"GET /fault-proxy/requests HTTP/1.0\r\n\r\n").await?;
@@ -24,7 +25,7 @@ impl Requests {
         Ok(serde_json::from_str(body)?)
     }
 
-    /// Requests of an unknown kind.
+    /// Creates a count of requests whose kind is unknown.
     pub fn unclassified(count: u64) -> Self {
         Self(BTreeMap::from([(String::new(), count)]))
     }
@@ -40,7 +41,7 @@ impl Requests {
         self
     }
 
-    /// The requests after `before`.
+    /// Returns the requests made since the `before` snapshot.
     pub fn since(&self, before: &Self) -> Self {
         let since = |(kind, count): (&String, &u64)| {
             (kind.clone(), count - before.0.get(kind).copied().unwrap_or_default())
@@ -52,7 +53,7 @@ impl Requests {
         self.0.values().sum()
     }
 
-    /// Adds the number of requests per acquisition to `figures`: the total, and each kind.
+    /// Adds the requests per acquisition to `figures`, both in total and by kind.
     pub fn add_to(&self, figures: &mut Figures, acquisitions: usize) {
         if acquisitions == 0 {
             return;

@@ -1,4 +1,4 @@
-//! The results file. The report uses only this file.
+//! The format of the results file, which is the report's only input.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-/// Figures by name. A name ends with the unit.
+/// Figures, keyed by name. Each name ends with the figure's unit, if it has one.
 pub type Figures = BTreeMap<String, f64>;
 
 /// The results of one run.
@@ -17,7 +17,7 @@ pub struct Results {
     pub failures: Vec<Failure>,
 }
 
-/// The date, the host and the software of a run.
+/// A run's date, host and software versions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct About {
     pub date: String,
@@ -32,14 +32,14 @@ pub struct About {
     /// The load averages before the run.
     #[serde(default)]
     pub load: String,
-    /// The versions of servers, and of the languages that they run on.
+    /// The versions of the servers and their language runtimes.
     pub versions: BTreeMap<String, String>,
-    /// The date and commit of each scenario that was measured again later.
+    /// The date and commit for each scenario that was re-measured later.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub updates: BTreeMap<String, String>,
 }
 
-/// The figures of one competitor in one round of one case.
+/// One competitor's figures for one round of one case.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Measurement {
     pub scenario: String,
@@ -47,12 +47,12 @@ pub struct Measurement {
     pub competitor: String,
     pub round: usize,
     pub figures: Figures,
-    /// Single values in milliseconds. A round has too few of them for a percentile.
+    /// Individual samples, in milliseconds. A single round has too few to compute a percentile.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<f64>,
 }
 
-/// A competitor that failed in a case.
+/// A competitor's failure in one case.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Failure {
     pub scenario: String,
@@ -66,7 +66,7 @@ impl Results {
         Ok(serde_json::from_slice(&std::fs::read(path)?)?)
     }
 
-    /// Removes all results of `scenarios`.
+    /// Removes all results for `scenarios`.
     pub fn remove(&mut self, scenarios: &[String]) {
         self.measurements.retain(|one| !scenarios.contains(&one.scenario));
         self.failures.retain(|one| !scenarios.contains(&one.scenario));

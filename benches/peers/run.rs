@@ -1,4 +1,4 @@
-//! The state of a run that all scenarios share: the plan, the competitors, and the results.
+//! State shared by all scenarios in a run: the plan, the competitors and the results.
 
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use crate::competitor::Competitor;
 use crate::plan::Plan;
 use crate::results::{Failure, Figures, Measurement, Results};
 
-/// Long enough that no competitor has to renew in a scenario without dead holders.
+/// The TTL for scenarios in which no holder dies. It's long enough that no competitor has to renew,
+/// except in `held`, which measures renewals.
 pub const TTL: Duration = Duration::from_secs(30);
 
 pub struct Run {
@@ -19,7 +20,7 @@ pub struct Run {
     names: u64,
 }
 
-/// The figures of one competitor in one round.
+/// One competitor's figures for one round.
 #[derive(Default)]
 pub struct Outcome {
     pub figures: Figures,
@@ -31,7 +32,7 @@ impl Run {
         Self { plan, results: Results::default(), chosen, names: 0 }
     }
 
-    /// The competitors of the main table, without those that are not chosen or not running.
+    /// Returns the competitors in the main table that are both selected and running.
     pub fn competitors(&self) -> Vec<Competitor> {
         Competitor::compared().into_iter().filter(|competitor| self.includes(competitor)).collect()
     }
@@ -44,7 +45,7 @@ impl Run {
         self.chosen.is_empty() || self.chosen.contains(competitor)
     }
 
-    /// Records a failure for each server that is not running, so that the report names it.
+    /// Records a failure for each server that isn't running, so that it shows up in the report.
     pub fn record_missing_servers(&mut self) {
         for competitor in Competitor::compared() {
             if self.is_chosen(&competitor) && !competitor.is_available() {
@@ -54,13 +55,13 @@ impl Run {
         }
     }
 
-    /// A lock name that no other round uses.
+    /// Returns a lock name that no other round uses.
     pub fn name(&mut self, scenario: &str) -> String {
         self.names += 1;
         format!("{scenario}/{}-{}", std::process::id(), self.names)
     }
 
-    /// Adds one outcome for each case, or a failure of the first case.
+    /// Records one outcome per case. If `outcomes` is an error, records it against the first case.
     pub fn record_all(
         &mut self,
         scenario: &str,
@@ -106,7 +107,8 @@ impl Run {
     }
 }
 
-/// The same items, with another first one in each round: the first may have an advantage.
+/// Rotates `items` so that each round starts with a different one, because going first may be an
+/// advantage.
 pub fn rotated<T: Clone>(items: &[T], round: usize) -> Vec<T> {
     let mut items = items.to_vec();
     if !items.is_empty() {

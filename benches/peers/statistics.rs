@@ -1,6 +1,6 @@
-//! Percentiles, medians and Jain's index.
+//! Percentiles, medians and Jain's fairness index.
 
-/// A percentile by nearest rank. NaN if there are no values.
+/// Returns the nearest-rank percentile, or NaN if `values` is empty.
 pub fn percentile(values: &[f64], fraction: f64) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -8,7 +8,8 @@ pub fn percentile(values: &[f64], fraction: f64) -> f64 {
     sorted.get(rank.saturating_sub(1)).copied().unwrap_or(f64::NAN)
 }
 
-/// The middle value, or the mean of both middle values. NaN if there are no values.
+/// Returns the middle value, or the mean of the two middle values. Returns NaN if `values` is
+/// empty.
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -19,8 +20,8 @@ pub fn median(values: &[f64]) -> f64 {
     }
 }
 
-/// Jain's index of fairness: 1 if all shares are equal, 1/n if one contender has everything. NaN if all
-/// shares are 0.
+/// Returns Jain's fairness index: 1 if all shares are equal, and 1/n if one contender gets
+/// everything. Returns NaN if all shares are 0.
 pub fn jain(shares: &[f64]) -> f64 {
     let sum: f64 = shares.iter().sum();
     let squares: f64 = shares.iter().map(|share| share * share).sum();

@@ -1,4 +1,4 @@
-//! The stores of the comparison.
+//! The object stores used in the comparison.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,14 +14,14 @@ use object_store::memory::InMemory;
 pub enum TestStore {
     Memory,
     File,
-    /// An emulator of `localstack/`, by its name there.
+    /// An emulator, identified by its name in `localstack/`.
     Emulator(String),
-    /// ministack behind a `fault-proxy` of `benches/run.sh`, by its name there.
+    /// ministack behind a `fault-proxy`, identified by the proxy's name in `benches/run.sh`.
     Delayed(String),
 }
 
 impl TestStore {
-    /// All stores without a delay in which several processes can use the same objects.
+    /// Returns the stores that several processes can share, excluding the delayed ones.
     pub fn shared() -> Vec<Self> {
         let emulators = ["ministack", "minio", "azurite", "gcs"];
         let emulators = emulators.map(|name| Self::Emulator(name.to_owned()));
@@ -32,7 +32,7 @@ impl TestStore {
         self.url().is_ok()
     }
 
-    /// The URL for leaselock.
+    /// Returns the URL that leaselock uses to open this store.
     pub fn url(&self) -> Result<String> {
         match self {
             Self::Memory => Ok("memory:///".to_owned()),
@@ -53,7 +53,7 @@ impl TestStore {
         }
     }
 
-    /// The address of its proxy, as IP:PORT.
+    /// Returns the address of this store's proxy as IP:PORT, if it has one.
     pub fn proxy(&self) -> Option<String> {
         let Self::Delayed(_) = self else { return None };
         let url = url::Url::parse(&self.url().ok()?).ok()?;
@@ -61,7 +61,7 @@ impl TestStore {
         endpoint.strip_prefix("http://").map(str::to_owned)
     }
 
-    /// The store without leaselock.
+    /// Opens the object store directly, bypassing leaselock.
     pub fn objects(&self) -> Result<Arc<dyn ObjectStore>> {
         match self {
             Self::Memory => Ok(Arc::new(InMemory::new())),

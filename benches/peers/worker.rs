@@ -1,5 +1,5 @@
-//! A contender in its own process. `measure` starts this program as `peers worker …`, and exchanges lines
-//! of JSON with it.
+//! Runs a contender in its own process. `peers measure` starts this program again as
+//! `peers worker …`, and the two communicate in JSON lines.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -17,35 +17,36 @@ use crate::footprint::{Footprint, HeldBy};
 use crate::results::Figures;
 use crate::run::{Outcome, TTL};
 
-/// Longer than any command takes.
+/// Must be longer than any command takes.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// A line to a worker.
+/// A message to a worker.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Command {
-    /// Acquire and release the lock in a loop, from `begin` to `end`. Acquisitions count after `from`.
+    /// Acquire and release the lock in a loop from `begin` to `end`, counting only the acquisitions
+    /// after `from`.
     Contend { name: String, hold: Duration, begin: Nanos, from: Nanos, end: Nanos },
     /// Acquire the lock and keep it.
     Lock { name: String },
-    /// Release it.
+    /// Release the lock taken by `Lock`.
     Unlock,
     /// Hold many locks at once.
     HoldMany { held_by: HeldBy, count: usize, length: Duration },
-    /// Let many tasks acquire one lock together, and then release it.
+    /// Have many tasks acquire one lock together, and then release it.
     Share { name: String, holders: Holders },
-    /// Let tasks take turns with one lock in memory.
+    /// Have tasks take turns with one lock in an in-memory store.
     TakeTurns { tasks: usize, length: Duration },
 }
 
-/// The kind of tasks that share a lock.
+/// How the tasks share a lock.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum Holders {
     Readers,
     Permits,
 }
 
-/// A line from a worker.
+/// A message from a worker.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reply {
@@ -57,19 +58,19 @@ pub enum Reply {
     Locked {
         at: Nanos,
     },
-    /// The time just before the release.
+    /// The lock was released. `before` is the time just before the release.
     Unlocked {
         before: Nanos,
     },
     HeldMany(Footprint),
-    /// The figures of each case.
+    /// The figures for each case.
     Measured(Vec<Figures>),
     Failed {
         error: String,
     },
 }
 
-/// The handle of a worker process. Its drop kills the process.
+/// A handle to a worker process. Dropping it kills the process.
 pub struct Worker {
     child: Child,
     commands: ChildStdin,
@@ -82,7 +83,8 @@ impl Worker {
         Self::start_ranked(competitor, ttl, 0, 1).await
     }
 
-    /// Lets a new worker measure by itself, and returns the outcome of each case.
+    /// Starts a worker, has it run the measurement in `command` on its own, and returns the outcome
+    /// of each case.
     pub async fn measure(competitor: &Competitor, command: &Command) -> Result<Vec<Outcome>> {
         let mut worker = Self::start(competitor, TTL).await?;
         worker.send(command).await?;
@@ -140,7 +142,7 @@ impl Worker {
         }
     }
 
-    /// Waits until the worker has acquired the lock, and returns that time.
+    /// Waits for the worker to acquire the lock, and returns the time at which it did.
     pub async fn locked(&mut self) -> Result<Nanos> {
         match self.reply().await? {
             Reply::Locked { at } => Ok(at),
@@ -148,7 +150,7 @@ impl Worker {
         }
     }
 
-    /// Releases the lock, and returns the time just before that.
+    /// Tells the worker to release the lock, and returns the time just before the release.
     pub async fn unlock(&mut self) -> Result<Nanos> {
         self.send(&Command::Unlock).await?;
         match self.reply().await? {
@@ -157,14 +159,14 @@ impl Worker {
         }
     }
 
-    /// Sends SIGKILL, and returns the time just before that.
+    /// Sends SIGKILL, and returns the time just before the signal was sent.
     pub fn kill(&mut self) -> Result<Nanos> {
         let at = clock::now();
         self.child.start_kill()?;
         Ok(at)
     }
 
-    /// Closes the worker's input, and waits until it has ended.
+    /// Closes the worker's stdin, and waits up to 5 s for it to exit.
     pub async fn end(self) -> Result<()> {
         let Self { mut child, commands, .. } = self;
         drop(commands);

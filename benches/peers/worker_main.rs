@@ -1,4 +1,4 @@
-//! The inside of a [worker](crate::worker) process: it reads commands, and writes a reply to each.
+//! The main loop of a [worker](crate::worker) process, which reads commands and replies to each.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::lock_client::{HeldLock, LockClient};
 use crate::scenarios::{in_memory, shared};
 use crate::worker::{Command, Reply};
 
-/// The main function of the worker process.
+/// The worker process's entry point.
 pub async fn main(competitor: &Competitor, ttl: Duration) -> Result<()> {
     let done = run(competitor, ttl).await;
     if let Err(error) = &done {

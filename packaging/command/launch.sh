@@ -1,8 +1,8 @@
 #!/bin/sh
-# Starts the command that the npm package leaselock-cli has for this platform.
+# The launcher for the leaselock-cli npm package. It starts the CLI binary for this platform.
 #
-# A launcher in JavaScript would stay between the command and its caller. A signal would then stop the launcher,
-# while the job went on running. With `exec`, the caller gets the command itself.
+# A JavaScript launcher would sit between the CLI and its caller, so a signal would stop the launcher and leave the job
+# running. With `exec`, the CLI replaces this process and receives the caller's signals directly.
 set -eu
 
 case $(uname -sm) in

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Builds the npm packages of the library for this machine, and acquires a lock with them: packaging/npm/build.sh FOLDER
+# Builds the library's npm packages for this machine, and tests them by acquiring a lock: packaging/npm/build.sh FOLDER
 #
 #   leaselock-VERSION.tgz            the JavaScript and its types
-#   leaselock-PLATFORM-VERSION.tgz   the native addon, on Linux for glibc 2.17 and later
+#   leaselock-PLATFORM-VERSION.tgz   the native addon (on Linux, for glibc 2.17 and later)
 #
-# They replace the earlier npm packages of leaselock in FOLDER. Install both files together:
+# These replace any earlier leaselock npm packages in FOLDER. Install both files together:
 #   npm install FOLDER/leaselock-*.tgz
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR source=../../scripts/tools.sh
@@ -14,7 +14,7 @@ folder=${1:?usage: packaging/npm/build.sh FOLDER}
 host=$(host_target)
 
 "$repository/packaging/build.sh" "$host" node
-# A release also lists the licences of the dependencies, but the tool for that takes minutes to build.
+# Unlike a release, this omits the dependencies' licences, because the tool that lists them takes minutes to build.
 "$repository/packaging/npm/pack.sh" "$folder" "$repository/LICENSE-MIT" "$repository/target/built/$host"
 
 command -v npm >/dev/null || install_node

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the npm packages with an addon that is built already, such as that of a debug build: packaging/npm/check.sh LIBRARY
+# Tests the npm packages with a prebuilt addon, such as a debug build: packaging/npm/check.sh LIBRARY
 set -euo pipefail
 library=$(realpath "$1")
 cd "$(dirname "$0")/../.."
@@ -12,7 +12,7 @@ trap 'rm -rf "$work"' EXIT
 
 fail() { echo "packaging/npm/check.sh: $1" >&2; exit 1; }
 
-# The packages of one machine, as packaging/npm/build.sh makes them.
+# First, test packages for this machine only, like those from packaging/npm/build.sh.
 addons=$work/built
 install -D "$library" "$addons/$(host_target)/leaselock.node"
 packaging/npm/pack.sh "$work/own" LICENSE-MIT "$addons"/*
@@ -30,14 +30,15 @@ version=$(cd "$repository" && cargo pkgid leaselock-node)
 [[ $(npm pkg get version --prefix node_modules/leaselock) == "\"${version##*@}\"" ]] ||
     fail "node/package.json and Cargo.toml have different versions"
 
-# Without --skipLibCheck, so that our declarations are checked too. They must not need more than a user's usual settings.
+# Omit --skipLibCheck, so that our declarations are checked too. They must compile with a typical user's settings.
 cp typed.ts typed.mts
 cp typed.ts typed.cts
 "$repository/node/node_modules/.bin/tsc" --noEmit --strict --target es2022 --module nodenext \
     --typeRoots "$repository/node/node_modules/@types" typed.mts typed.cts
 echo "works: the types of the npm packages"
 
-# The packages of a release, of which npm has to choose. Any file will do as the addon of another platform.
+# Next, pack several platforms as a release does, and check that npm picks the right one. Any file will do as another
+# platform's addon.
 for target in aarch64-apple-darwin "$(uname -m)-unknown-linux-musl"; do
     install -D "$repository/LICENSE-MIT" "$addons/$target/leaselock.node"
 done

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Builds the documents into a site in target/site, with mdBook and rustdoc.
+"""Builds the documentation site in target/site, using mdBook and rustdoc.
 
-The pages link to each other, and to examples and recipes, by their paths in the repository. mdBook
-only publishes one folder, so this first copies the pages and all that they link to into a folder with
-the same layout. The table of contents comes from docs/README.md, so that there is only one.
+Pages link to each other, and to examples and recipes, by repository path. mdBook only publishes a single directory, so
+we first copy the pages and everything they link to into a directory with the same layout. The table of contents is
+generated from docs/README.md, so there's only one to maintain.
 """
 
 import html
@@ -78,7 +78,7 @@ def table_of_contents():
 
 
 def linked_files(page):
-    """The files and folders of the repository that a page links to. The check of the links reports missing ones."""
+    """Yields the repository files and directories that a page links to. Missing ones are left to the link checker."""
     for target in re.findall(r"\]\(([^)#:\s]+)[)#]", page.read_text()):
         path = (page.parent / target).resolve()
         if path.exists():
@@ -91,7 +91,7 @@ def publish(path):
         copy.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(path, copy)
         return
-    # A static site has no page for a folder, so we write a list of its files.
+    # A static site has no directory listings, so generate one.
     names = sorted(name for name in os.listdir(path) if not name.startswith((".", "__")) and not name.endswith(".md"))
     for name in names:
         publish(path / name)
@@ -101,10 +101,10 @@ def publish(path):
 
 
 def build_rustdoc():
-    """Documents the library with the features that docs.rs uses, and returns the folder of the result."""
+    """Runs rustdoc on the library with the features that docs.rs uses, and returns the output directory."""
     manifest = tomllib.loads((ROOT / "Cargo.toml").read_text())
     features = ",".join(manifest["package"]["metadata"]["docs"]["rs"]["features"])
-    # A folder of its own, because target/doc may also have the crates that only serve our tests.
+    # Use a separate directory, because target/doc may also contain our test-only crates.
     build = ROOT / "target/site-rustdoc"
     command = ["cargo", "doc", "-q", "--locked", "--no-deps", "-p", "leaselock", "--features", features]
     subprocess.run([*command, "--target-dir", build], cwd=ROOT, check=True)
@@ -125,7 +125,7 @@ def main():
     (BOOK / "book.toml").write_text(SETTINGS)
     for name in ["site.css", "site.js"]:
         shutil.copy(Path(__file__).with_name(name), BOOK)
-    # The repository has no rustdoc, so only the site's copy of the page can link to it.
+    # The rustdoc output isn't in the repository, so add the link only to the site's copy of the page.
     with (SOURCES / RUST_PAGE).open("a") as page:
         page.write("\n**[Read it on this site.](../../rustdoc/leaselock/index.html)**\n")
     subprocess.run(["mdbook", "build", BOOK], check=True)

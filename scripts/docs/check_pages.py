@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""Runs the code blocks of the documents as a reader would, and compares the output with what they show.
+"""Runs the documentation's code blocks as a reader would, and compares their output with what the pages show.
 
-Each page gets a fresh home folder, in which its blocks run from top to bottom. `leaselock` is on PATH,
-and LEASELOCK_STORE names an empty directory store. The Python that runs this script must be able to
-import leaselock, and the package in node/ must be built. docs/internals/documents.md says what happens to each
-kind of block.
+Each page gets a fresh home directory, where its blocks run from top to bottom. `leaselock` is on PATH, and
+LEASELOCK_STORE points to an empty directory store. docs/internals/documents.md explains how each kind of block is
+handled.
+
+The Python interpreter running this script must be able to import leaselock, and the package in node/ must be built.
 """
 
 import argparse
@@ -24,11 +25,11 @@ from pathlib import Path
 import transcripts
 from markdown_blocks import ROOT, blocks_of, pages_for_users
 
-#: Only ends a step that hangs, so it is far above what a step needs on a host that stalls.
+#: This timeout only exists to catch hangs, so it's far longer than a step needs, even on a host that stalls.
 STEP_TIMEOUT_SECONDS = int(os.environ.get("STEP_TIMEOUT_SECONDS", "120"))
 
-#: Pages tell their readers to build with cargo. Building again for each page would take minutes, so
-#: this stand-in starts the program that has been built already.
+#: A stand-in for cargo that runs the prebuilt program. Pages tell readers to build with cargo, but rebuilding for each
+#: page would take minutes.
 CARGO = r"""#!/bin/sh
 case " $* " in
     " run "*"--example "*) program=$(echo "$*" | sed 's/.*--example \([^ ]*\).*/\1/') ;;
@@ -40,7 +41,7 @@ while [ $# -gt 0 ] && [ "$1" != -- ]; do shift; done
 exec "$program" "$@"
 """
 
-#: Runs each line of its input as a block, in one namespace, and answers with what the block printed.
+#: Runs each input line as a code block in a shared namespace, and replies with what the block printed.
 PYTHON_RUNNER = r"""
 import ast, contextlib, inspect, io, json, linecache, os, sys, traceback, types
 
@@ -64,7 +65,8 @@ for number, line in enumerate(sys.stdin):
     print(json.dumps([printed.getvalue(), error]), file=answers, flush=True)
 """
 
-#: Each block of JavaScript or TypeScript is a module of its own, so a page need not open a store in each.
+#: Defines a global `store`. Each JavaScript or TypeScript block is a separate module, so it would otherwise have to
+#: open its own.
 NODE_GLOBALS = {
     "globals.d.ts": 'declare const store: import("leaselock").Store;',
     "globals.mjs": 'import { open } from "leaselock"; globalThis.store = open(process.env.LEASELOCK_STORE);',
@@ -72,11 +74,11 @@ NODE_GLOBALS = {
 
 
 class Failure(Exception):
-    """A block does not do what its page says."""
+    """Raised when a block doesn't do what its page says."""
 
 
 class Interpreter:
-    """A process that answers each piece of input with one line."""
+    """A subprocess that replies to each input with one line."""
 
     def __init__(self, command, home, environment):
         self.process = subprocess.Popen(
@@ -102,7 +104,7 @@ class Interpreter:
         return answer
 
     def close(self):
-        """Kills the interpreter and all that it has started, which may have process groups of their own."""
+        """Kills the interpreter and everything it started, including children in other process groups."""
         for entry in Path("/proc").glob("[0-9]*"):
             with contextlib.suppress(ProcessLookupError):
                 if os.getsid(int(entry.name)) == self.process.pid:
@@ -111,7 +113,7 @@ class Interpreter:
 
 
 class Output:
-    """The file to which one command prints. A background job goes on printing after its turn."""
+    """The file that captures one command's output. A background job keeps writing to it while later commands run."""
 
     def __init__(self, path):
         self.path = path
@@ -122,7 +124,7 @@ class Output:
 
 
 class Terminal:
-    """One bash, in which a reader types all commands of a page."""
+    """A single bash session that runs all of a page's commands, as a reader would type them."""
 
     def __init__(self, home, environment, folder):
         self.bash = Interpreter(["bash"], home, environment)
@@ -132,11 +134,11 @@ class Terminal:
         self.background_outputs = []
 
     def enter(self, command):
-        """Runs the command, and returns its output and the part of it that failed, if any."""
+        """Runs `command`, and returns its output and the part of the command that failed, if any."""
         self.commands += 1
         output = Output(self.folder / f"output-{self.commands}")
-        # The subshell restores `$?`, which a page may print. A trap notices failures, because `set -e`
-        # would end the shell.
+        # The subshell restores `$?`, because a page may print it. We detect failures with a trap, since `set -e` would
+        # exit the shell.
         failed = self.bash.ask(
             f"(exit ${{__status:-0}}); {{ {command.rstrip()}\n}} </dev/null >>'{output.path}' 2>&1; __status=$?\n"
             "echo \"${__failed//$'\\n'/ }\"; __failed="
@@ -158,7 +160,10 @@ class Terminal:
                 self.await_output(command, shown, output)
 
     def await_output(self, command, shown, own):
-        """In a terminal, what a background job prints may appear below any later command."""
+        """Waits for the output that the page shows below `command`.
+
+        As in a real terminal, a background job's output may appear below any later command.
+        """
         others = [output for output in self.background_outputs if output is not own]
         candidates = [[own], *([own, other] for other in others), *([other, own] for other in others)]
         deadline = time.monotonic() + STEP_TIMEOUT_SECONDS
@@ -169,7 +174,7 @@ class Terminal:
             time.sleep(0.1)
 
     def accept(self, shown, outputs):
-        """If these outputs are what the page shows, marks them as shown and returns true."""
+        """If `outputs` match what the page shows, marks them as shown and returns True."""
         texts = [output.unshown() for output in outputs]
         if not transcripts.matches(shown, transcripts.as_pages_show_it("".join(texts), self.home)):
             return False
@@ -179,12 +184,12 @@ class Terminal:
 
 
 class NodeProject:
-    """The JavaScript and TypeScript of one page, with the packages that a reader would have installed."""
+    """A Node.js project for one page's JavaScript and TypeScript, with the packages a reader would have installed."""
 
     def __init__(self, folder, environment):
         self.sources, self.compiled = folder / "sources", folder / "compiled"
         self.environment = environment
-        # Node.js also looks in the parents of a folder, so these packages serve the reader's home too.
+        # Node.js also searches parent directories, so scripts in the reader's home find these packages too.
         self.packages = folder / "node_modules"
         self.packages.mkdir()
         (self.packages / "leaselock").symlink_to(ROOT / "node")
@@ -194,7 +199,7 @@ class NodeProject:
             (self.sources / name).write_text(code)
 
     def compile(self, blocks):
-        """Checks the types of the blocks that we run or save. One call for all of them saves time."""
+        """Type-checks and compiles the blocks that we run or save. To save time, tsc runs once per language."""
         for language in ("js", "ts"):
             names = []
             for block in blocks:
@@ -204,14 +209,15 @@ class NodeProject:
                     names.append(name)
             if not names:
                 continue
-            # JavaScript cannot declare its types. Older versions of Node.js need `await using` compiled.
+            # JavaScript can't declare types, so it's not checked strictly. We compile it too, because older Node.js
+            # versions don't support `await using`.
             options = ["--strict", "true"] if language == "ts" else ["--strict", "false", "--allowJs", "--checkJs"]
             options += ["--target", "es2022", "--module", "nodenext", "--types", "node", "--skipLibCheck"]
             options += ["--rootDir", self.sources, "--outDir", self.compiled]
             self.call([ROOT / "node/node_modules/.bin/tsc", *options, "globals.d.ts", *names], self.sources)
 
     def run(self, block, home):
-        """Returns what the block has printed."""
+        """Runs a compiled block and returns its output."""
         module = self.compiled / f"line-{block.line}.mjs"
         return self.call(["node", "--import", self.sources / "globals.mjs", module], home)
 
@@ -224,7 +230,7 @@ class NodeProject:
 
 
 class Reader:
-    """Works through one page."""
+    """Simulates a reader working through one page."""
 
     def __init__(self, page, command, folder):
         self.page = page
@@ -289,7 +295,7 @@ class Reader:
 
 
 def prepare_home(home, command, folder):
-    """Creates the reader's folders, and returns an environment without the settings of whoever runs the tests."""
+    """Creates the reader's directories, and returns an environment free of the developer's own settings."""
     programs, runtime = folder / "bin", folder / "runtime"
     for path in [home, home / "locks", programs, runtime]:
         path.mkdir(mode=0o700)
@@ -298,7 +304,7 @@ def prepare_home(home, command, folder):
     (programs / "cargo").chmod(0o755)
     path = [programs, command.parent / "examples", Path(sys.executable).parent, os.environ["PATH"]]
     return {
-        # For hidden steps that fetch a file which the reader would copy from the repository.
+        # Lets hidden steps fetch files that a reader would copy from the repository.
         "CHECKOUT": str(ROOT),
         "HOME": str(home),
         "LANG": "C.UTF-8",
@@ -311,7 +317,7 @@ def prepare_home(home, command, folder):
 
 
 def check_page(page, command):
-    """Prints the result for one page, and returns whether it is right. It stops at the first wrong block."""
+    """Checks one page, prints the result and returns whether it passed. Stops at the first failing block."""
     name, blocks = page.relative_to(ROOT), blocks_of(page)
     if not blocks:
         return True
@@ -341,7 +347,7 @@ def main():
     parser.add_argument("pages", type=Path, nargs="*", help="by default, all pages for users")
     arguments = parser.parse_args()
     pages = [page.resolve() for page in arguments.pages] or pages_for_users()
-    # Pages spend most of their time waiting for leases.
+    # Check pages in parallel, since they spend most of their time waiting for leases.
     with ThreadPoolExecutor(4) as pool:
         results = list(pool.map(lambda page: check_page(page, arguments.command.resolve()), pages))
     return 0 if all(results) else 1

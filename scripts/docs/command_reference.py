@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Generates docs/reference/command.md from the help of the built command."""
+"""Generates docs/reference/command.md from the built CLI's help."""
 
 import argparse
 import re
@@ -20,18 +20,18 @@ that fits on a screen, use `-h`. If you are new to the CLI, begin with its [tuto
 
 #: The site shows this many columns without scrolling.
 COLUMNS = 88
-#: About as many words as a reader needs to follow a link.
+#: The approximate cost of following a link, in words. Shorter options are usually repeated rather than linked.
 WORDS_OF_A_LINK = 10
-#: The help's pointer to the first section, which the introduction gives once.
+#: Matches the help's pointer to the exit codes in the first section. We drop it, since the introduction covers that.
 POINTER = re.compile(r"(?m)^  `leaselock --help` lists the codes of (other )?errors\.\n")
-#: A heading of the help, and the indented or empty lines below it.
+#: Matches a help heading and the indented or empty lines below it.
 SECTION = re.compile(r"(?m)^(\w.*):\n((?:(?: .*)?\n)*)")
-#: The line with an option's names, and its description.
+#: Matches an option: the line with its names, followed by its description.
 OPTION = re.compile(r"(?m)^  (?:-\w, | {4})(--[\w-]+).*\n(?:(?: {10}.*)?\n)*")
 
 
 def read_help(command, words):
-    # The help shows the values of variables, and fits the width of a terminal if it finds one.
+    # The help shows the values of environment variables and adapts to the terminal's width, so isolate it from both.
     text = subprocess.run(
         [command, *words, "--help"],
         env={"COLUMNS": str(COLUMNS)},
@@ -48,9 +48,10 @@ def command_names(commands):
 
 
 def without_repetitions(help_text, title, homes):
-    """Returns the rest of the help, and for each earlier command the names of what it has already shown.
+    """Removes the parts of `help_text` that an earlier command has already shown.
 
-    `homes` maps each text that was shown to the title of its command.
+    `homes` maps each text shown so far to the title of its command. Returns the remaining help, and a dict from each
+    earlier command's title to the names of the parts that this command shares with it.
     """
     shared = {}
 
@@ -62,7 +63,8 @@ def without_repetitions(help_text, title, homes):
         return ""
 
     def shorten_option(option):
-        # An option such as a plain --json is shorter than a link, unless it joins the link to `run`.
+        # Repeat a short option such as a plain --json, since a link would be longer. But if `run` showed the option
+        # first, add it to the link to `run`.
         is_short = len(option[0].split()) < WORDS_OF_A_LINK
         if is_short and homes.setdefault(option[0].strip(), title) != "leaselock run":
             return option[0]
@@ -73,7 +75,7 @@ def without_repetitions(help_text, title, homes):
         if heading == "Global options":
             return section[0] if title == "leaselock" else ""
         if heading == "Commands":
-            # Each of these lines would come again as the first of its command's section.
+            # List only the names, because each subcommand's section starts with the same summary line.
             names = textwrap.fill(", ".join(command_names(body)), COLUMNS, initial_indent="  ", subsequent_indent="  ")
             return f"{heading}:\n{names}\n\n"
         if OPTION.match(body):
@@ -85,7 +87,7 @@ def without_repetitions(help_text, title, homes):
 
 
 def sections(command, words, homes):
-    """Yields the section of one command, and then those of its subcommands."""
+    """Yields a command's section, followed by the sections for its subcommands."""
     title = " ".join(["leaselock", *words])
     help_text = read_help(command, words)
     shown, shared = without_repetitions(help_text, title, homes)

@@ -1,4 +1,4 @@
-"""Writes a generated page, or checks that the committed one is current."""
+"""Writes a generated page, or checks that the committed copy is up to date."""
 
 import difflib
 import sys

@@ -1,4 +1,4 @@
-"""Finds the code blocks of a Markdown page, with the comments that say how to test them."""
+"""Extracts the code blocks from a Markdown page, along with the comments that say how to test them."""
 
 import re
 import textwrap
@@ -17,22 +17,22 @@ class Block:
     line: int
     language: str
     code: str
-    #: The first words of the comment before the block, such as "copy of", or "" without a comment.
+    #: The directive in the comment before the block, such as "copy of". Empty if there's no such comment.
     directive: str = ""
-    #: The rest of that comment.
+    #: The rest of that comment, after the directive.
     argument: str = ""
     #: The last heading before the block.
     heading: str = ""
 
 
 def pages_for_users():
-    """Returns the pages whose code is tested, and which the site must contain."""
+    """Returns the user-facing pages. Their code is tested, and the site must include them."""
     readmes = [ROOT / folder / "README.md" for folder in (".", "python", "node")]
     return readmes + sorted((ROOT / "docs").rglob("*.md"))
 
 
 def blocks_of(page):
-    """Returns the blocks in the order of the page. A hidden step counts as a block of shell code."""
+    """Returns a page's blocks in order. A hidden step (a `run` comment) counts as a shell block."""
     blocks = []
     directive, argument, heading = "", "", ""
     lines = enumerate(page.read_text().splitlines(), start=1)
@@ -58,7 +58,7 @@ def blocks_of(page):
 
 
 def blocks_tested_by(test, *pages):
-    """Returns the blocks whose comment `tested by` names the file `test`. Each page is a path below docs/."""
+    """Returns the blocks whose `tested by` comment names the file `test`. `pages` are paths relative to docs/."""
     name = Path(test).resolve().relative_to(ROOT).as_posix()
     blocks = [block for page in pages for block in blocks_of(ROOT / "docs" / page)]
     return [block for block in blocks if (block.directive, block.argument) == ("tested by", name)]

@@ -1,8 +1,8 @@
 #!/usr/bin/env node
-// Generates docs/reference/node.md from the declarations in node/dist, which are what a user's editor shows.
+// Generates docs/reference/node.md from the declarations in node/dist, the same ones that a user's editor shows.
 //
-// With --check, it only compares with the committed page. NODE_PATH must have TypeScript 6, because the compiler of
-// version 7 is no library any more.
+// With --check, it only compares the result with the committed page. TypeScript 6 must be on NODE_PATH, because version
+// 7's compiler can no longer be used as a library.
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
@@ -22,10 +22,10 @@ the package, begin with its [tutorial](../start/node.md) and its [README](../../
 [glossary](glossary.md) explains the words, and [Options](options.md) has the details of each option,
 under its name in Python. A type without a declaration below its heading is an interface.`;
 
-/** What most readers look for. The others follow in alphabetical order, and the errors come last. */
+/** The exports that most readers look for. The rest follow in alphabetical order, with errors last. */
 const FIRST = ["open", "Store", "Lock", "Guard", "OwnedGuard", "Once", "Run"];
 
-/** The interfaces that are objects of the command's JSON output, whose page explains their fields. */
+/** Maps interfaces to the matching objects in the CLI's JSON output, whose fields json.md explains. */
 const JSON_OBJECTS = {
   BatchInfo: "batch count",
   Completed: "done",
@@ -47,7 +47,7 @@ function nameOf(node) {
   return ts.isConstructorDeclaration(node) ? "constructor" : node.name?.getText();
 }
 
-/** The package's declarations by name. An overloaded function has several. */
+/** The package's declarations, grouped by name. An overloaded function has several. */
 const declarations = Map.groupBy(
   readdirSync(DECLARATIONS)
     .filter((name) => name.endsWith(".d.ts"))
@@ -59,7 +59,7 @@ function hasModifier(node, ...words) {
   return (node.modifiers ?? []).some((modifier) => words.includes(modifier.getText()));
 }
 
-/** The names that an entry point of the package exports, in the order of the page. */
+/** Returns the names that a package entry point exports, in the order they appear on the page. */
 function exportsOf(entry) {
   const names = parse(entry).statements.flatMap((statement) => {
     if (ts.isExportDeclaration(statement)) return statement.exportClause.elements.map(nameOf);
@@ -69,9 +69,9 @@ function exportsOf(entry) {
   return [...new Set(names)].sort().sort((left, right) => rank(left) - rank(right));
 }
 
-/** The text of a declaration on one line, without its members and comments. */
+/** Returns a declaration as a single line, without its members or comments. */
 function signature(node) {
-  // The branches of a conditional type say less than its comment.
+  // Omit a conditional type's branches, which are less informative than its comment.
   if (ts.isTypeAliasDeclaration(node) && ts.isConditionalTypeNode(node.type)) {
     return `type ${nameOf(node)}<${node.typeParameters.map(nameOf).join(", ")}>`;
   }
@@ -87,7 +87,7 @@ function signature(node) {
     .replace(/^get (\w+)\(\)/, "$1");
 }
 
-/** A doc comment as Markdown. Its examples become text, because they call functions that the reader would write. */
+/** Converts a doc comment to Markdown. Examples become text, since they call functions the reader would write. */
 function prose(node) {
   return (node.jsDoc?.at(-1).getText() ?? "")
     .replace(/^\/\*\*|\*\/$/g, "")
@@ -107,7 +107,7 @@ function describe(overloads) {
   });
 }
 
-/** The fields with their types, and a link to the object of json.md that explains them all. */
+/** Lists the fields with their types, and links to the section of json.md that explains them. */
 function describeAsJson(properties, object) {
   const section = JSON_PAGE.split(`\n### ${object}\n`)[1].split("\n#")[0];
   for (const property of properties) {

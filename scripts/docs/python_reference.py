@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Generates docs/reference/python.md from the docstrings of the leaselock that Python imports.
+"""Generates docs/reference/python.md from the docstrings of whichever leaselock package Python imports.
 
-The package removes its annotations at runtime, so this takes the signatures from the sources.
+Signatures are parsed from the source files, because the package removes its annotations at runtime.
 """
 
 import argparse
@@ -27,17 +27,17 @@ and [Options](options.md) has the details of each keyword argument.
 asyncio, whose name ends in `_async`. The twin takes the same arguments, and does not block the event loop.
 """
 
-#: The classes that most readers look for. The others follow in alphabetical order.
+#: The classes that most readers look for. The rest follow in alphabetical order.
 FIRST = ["Store", "Lock", "Guard", "Once"]
 
-#: The classes that a program calls itself. It gets the objects of all others from a method.
+#: The classes that users construct directly. Instances of all other classes are returned by methods.
 CONSTRUCTED = ["FakeStore", "Polling", "PruneProgress", "Quorum"]
 
 FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 
 
 def statements_in(scope):
-    """The statements of a module or a class, with those that only type checkers read."""
+    """Yields the statements in a module or class, including those that only type checkers see."""
     for node in scope.body:
         yield from node.body if isinstance(node, ast.If) else [node]
 
@@ -60,7 +60,7 @@ def bases_of(definition):
 
 
 def keywords_of(options):
-    """The fields of a TypedDict that describes keyword arguments, with those that it inherits."""
+    """Returns the field names of a TypedDict that describes keyword arguments, including inherited fields."""
     own = [field.target.id for field in options.body if isinstance(field, ast.AnnAssign)]
     return [keyword for base in bases_of(options) for keyword in keywords_of(base)] + own
 
@@ -69,12 +69,12 @@ def link_to(title):
     return f"[`{title}`](#{title.lower().replace('.', '')})"
 
 
-#: The keyword arguments that the page has spelled out, each with the title of the method that takes them.
+#: Maps the title of each method shown so far to the keyword arguments it takes.
 SHOWN_KEYWORDS = {}
 
 
 def keywords_and_home(title, keywords):
-    """Returns the keywords to spell out, and the title of an earlier method that has all the others, if any."""
+    """Returns the keywords to list, and the title of an earlier method that covers the rest (or None)."""
     homes = [home for home, shown in SHOWN_KEYWORDS.items() if shown <= set(keywords)]
     SHOWN_KEYWORDS[title] = set(keywords)
     if not homes:
@@ -84,7 +84,7 @@ def keywords_and_home(title, keywords):
 
 
 def signature(title, function):
-    """The signature as Markdown, for a title such as `Store.lock`."""
+    """Formats a function's signature as Markdown. `title` is a name such as `Store.lock`."""
     name = title.rpartition(".")[2]
     home = None
     arguments = re.sub(r"^(self|cls)(: [^,]+)?(, )?", "", ast.unparse(function.args))
@@ -97,7 +97,7 @@ def signature(title, function):
             parts.append("**options")
         arguments = arguments.replace(unpacked[0], ", ".join(parts))
     result = "" if function.name == "__init__" else f" -> {ast.unparse(function.returns)}"
-    # To its caller, a function that returns a coroutine is the same as an `async def`.
+    # Show a function that returns a coroutine as `async`, since callers can't tell the difference.
     result, coroutines = re.subn(r"Coroutine\[Any, Any, (.*)\]$", r"\1", result)
     prefix = "async " if coroutines or isinstance(function, ast.AsyncFunctionDef) else ""
     options = f", with the options of {link_to(home)}" if home else ""
@@ -105,7 +105,7 @@ def signature(title, function):
 
 
 def prose(thing):
-    """A docstring as Markdown. Its examples become text, because the package's own tests run them."""
+    """Converts a docstring to Markdown. Examples become text blocks, since the package's own tests run them."""
     paragraphs = []
     for paragraph in (inspect.getdoc(thing) or "").split("\n\n"):
         is_example = paragraph.startswith((">>>", "    "))
@@ -114,7 +114,7 @@ def prose(thing):
 
 
 def members_of(definition):
-    """The public methods and properties of a class, with those of bases that have no section of their own."""
+    """Returns a class's public methods and properties, including those from bases without their own section."""
     members = {}
     for base in bases_of(definition):
         if base.name not in leaselock.__all__:
@@ -125,12 +125,12 @@ def members_of(definition):
     return members
 
 
-#: For each member that the page has shown, by its name and docstring, the class under which it stands.
+#: Maps each member shown so far, keyed by name and docstring, to the class it's listed under.
 SHOWN_MEMBERS = {}
 
 
 def member_sections(kind, members):
-    """Yields a link for the members that an earlier class has too, and a section for each of the others."""
+    """Yields links for members already shown under an earlier class, then a section for each remaining member."""
     sections, shared = [], {}
     for member, function in members.items():
         if member.endswith("_async") and member.removesuffix("_async") in members:
@@ -183,7 +183,7 @@ def module_sections(module):
     for kind in errors:
         yield f"### {kind.__name__}\n\n{prose(kind)}"
         for base in kind.__bases__:
-            # The section begins by saying that all derive from LeaselockError.
+            # The section's introduction already says that they all derive from LeaselockError.
             if base not in (leaselock.LeaselockError, Exception):
                 yield f"It is also a `{base.__name__}`."
 

@@ -1,5 +1,5 @@
-// Turns the labelled examples of a page into tabs, and fits its tables to the window. In the Markdown, an example is
-// a paragraph such as "**Python**" and the code blocks after it, so a page also reads well without this script.
+// Turns a page's labelled examples into tabs, and fits its tables to the window. In the Markdown, an example is just a
+// label paragraph such as "**Python**" followed by code blocks, so pages also read well without this script.
 (() => {
   const LANGUAGES = ["Shell", "Python", "Node.js", "Rust"];
   const STORAGE_KEY = "leaselock-language";
@@ -8,7 +8,7 @@
     return element?.matches("p:has(> strong)") && LANGUAGES.includes(element.textContent.trim());
   }
 
-  /** Returns the examples that follow each other from this label on. */
+  /** Returns the consecutive examples starting at `firstLabel`. */
   function examplesFrom(firstLabel) {
     const examples = [];
     let next = firstLabel;
@@ -39,7 +39,7 @@
     show(tabs, examples[0].language);
   }
 
-  /** Leaves the tabs as they are if they lack the language. */
+  /** Selects the tab for `language`. Does nothing if this group has no such tab. */
   function show(tabs, language) {
     const buttons = [...tabs.querySelectorAll("[role=tab]")];
     const chosen = buttons.findIndex((button) => button.textContent === language);
@@ -55,7 +55,7 @@
   }
 
   function choose(tab) {
-    // The examples further up change their height too, which would move the tab away from under the pointer.
+    // Examples higher up the page change height too, so scroll to keep the clicked tab under the pointer.
     const top = tab.getBoundingClientRect().top;
     showEverywhere(tab.textContent);
     window.scrollBy({ top: tab.getBoundingClientRect().top - top, behavior: "instant" });

@@ -1,4 +1,4 @@
-// Looks at the built site in Chromium. `./test site-in-browser` builds the site and runs this.
+// Tests the built site in Chromium. `./test site-in-browser` builds the site and runs this file.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -6,7 +6,7 @@ import { readdirSync } from "node:fs";
 import { createRequire } from "node:module";
 import { after, test } from "node:test";
 
-// Unlike `import`, `require` also looks in NODE_PATH, where `./test` has installed the package.
+// Use `require`, because `import` doesn't search NODE_PATH, where `./test` installs the package.
 const { chromium } = createRequire(import.meta.url)("playwright-core");
 
 const SITE = new URL("../../target/site/", import.meta.url);
@@ -14,7 +14,7 @@ const FILES = readdirSync(SITE, { recursive: true }).filter((file) => !file.star
 const PAGES = FILES.filter((file) => /(^docs\/.*|README)\.html$/.test(file) && !file.endsWith("/index.html"));
 const PICTURES = FILES.filter((file) => /^docs\/.*\.svg$/.test(file));
 
-/** What people who know other locks search for, and the page that has to be among the first five results. */
+/** Maps terms that users of other locks search for to the page that must rank in the top five results. */
 const SEARCHES = {
   mutex: "tools/locks",
   trylock: "tools/locks",
@@ -63,7 +63,7 @@ function visit(tab, file) {
   return tab.goto(new URL(file, SITE).href);
 }
 
-/** Runs in the browser. Returns the beginnings of the elements that reach beyond the column, or scroll inside it. */
+/** Runs in the browser. Returns an excerpt of each element that overflows the main column or scrolls sideways. */
 function findCutOffElements() {
   for (const panel of document.querySelectorAll("[role=tabpanel]")) panel.hidden = false;
   const edge = Math.min(document.querySelector("main").getBoundingClientRect().right, window.innerWidth);
@@ -75,10 +75,10 @@ function findCutOffElements() {
     .map((element) => `${element.tagName}: ${element.textContent.slice(0, 60)}`);
 }
 
-/** Runs in the browser. Returns the texts that leave the picture, or the smallest box around their centre. */
+/** Runs in the browser. Returns the labels that overflow the picture, or the smallest box around their centre. */
 function findOverflowingTexts() {
   const texts = [...document.querySelectorAll("text")];
-  // This font is the widest that a common system falls back on.
+  // Test the worst case: this is the widest fallback font on common systems.
   for (const text of texts) text.style.fontFamily = "DejaVu Sans";
   const boxes = [document.documentElement, ...document.querySelectorAll("rect")].map((box) =>
     box.getBoundingClientRect(),
@@ -94,7 +94,7 @@ function findOverflowingTexts() {
   return overflowing.map((text) => text.textContent.trim());
 }
 
-/** Returns what the function finds in the files, with their names. */
+/** Runs `find` on each file, and returns the findings prefixed with their file names. */
 async function collect(tab, files, find) {
   assert.ok(files.length > 0, "the site has no such files");
   const found = [];
@@ -140,7 +140,7 @@ test("the search finds the words of other locks", async () => {
   const missed = [];
   for (const [words, page] of Object.entries(SEARCHES)) {
     await tab.locator("#mdbook-searchbar").fill(words);
-    // The search begins when a key is released.
+    // The search is triggered by a key release.
     await tab.keyboard.press("End");
     await tab.locator("#mdbook-searchresults-header", { hasText: `'${words}'` }).waitFor();
     const results = await tab.locator("#mdbook-searchresults a").evaluateAll((links) => links.map((a) => a.pathname));

@@ -4,8 +4,8 @@ import getpass
 import re
 import socket
 
-#: What differs from run to run, and is therefore made equal on both sides. Small whole numbers are not
-#: here, because exit codes and counts have to be right. A page writes `...` for one that varies.
+#: Patterns for text that varies between runs. Both sides are normalised with these before comparing. Small integers
+#: aren't included, because exit codes and counts must match. If one does vary, the page writes `...` instead.
 VARYING = [
     (r"file://[^\s\"',)]+", "STORE"),
     (r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d)?(\.\d+)?(Z|[+-]\d\d:\d\d)?", "TIME"),
@@ -15,13 +15,13 @@ VARYING = [
     (r"\bpid \d+", "pid NUMBER"),
     (r"\d+\.\d+|\d{4,}", "NUMBER"),
     (r"\bweb-\d\b", "HOST"),
-    # Columns are as wide as their contents.
+    # Column widths depend on their contents.
     (r"[ \t]+", " "),
 ]
 
 
 def commands_of(transcript):
-    """Splits a transcript into pairs of a command and the output that is shown below it."""
+    """Splits a transcript into pairs of a command and the output shown below it."""
     steps = []
     continues = False
     for line in transcript.splitlines(keepends=True):
@@ -39,13 +39,13 @@ def commands_of(transcript):
 
 
 def as_pages_show_it(output, home):
-    """Replaces the names of this host by those in the pages, where the user ana works on web-1."""
+    """Replaces the real home directory, user and host with those in the pages: user ana on host web-1."""
     output = output.replace(str(home), "/home/ana")
-    # A host or user may be called like an ordinary word, so only the places that name a holder change.
+    # The host or user name may be an ordinary word, so replace it only where it identifies a holder.
     user, host = re.escape(getpass.getuser()), re.escape(socket.gethostname())
     output = re.sub(rf"\b{user}(?= \(|@)|(?<=[\"']){user}(?=[\"'])", "ana", output)
     output = re.sub(rf"(?<=[(@\"']){host}\b|(?<=\bon ){host}\b|(?<=  ){host}\b", "web-1", output)
-    # Bash reports a killed job whenever it happens to notice.
+    # Drop Bash's reports of killed jobs, which appear at unpredictable times.
     return re.sub(r"(?m)^bash: line \d+: +\d+ (Killed|Terminated).*\n", "", output)
 
 
@@ -56,17 +56,17 @@ def normalized_lines(text):
 
 
 def unfolded(text):
-    """Puts each row of a table on one line. Where a row breaks depends on the names of the host and the user."""
+    """Joins each wrapped table row into one line, because wrapping depends on the host and user names."""
     return re.sub(r"\n {4,}", " ", text)
 
 
 def matches(shown, output):
-    """Whether `output` is what the page has `shown`. There, `...` stands for any text, or for any lines."""
+    """Returns whether `output` matches `shown`, in which `...` stands for any text or any number of lines."""
     return lines_match(shown, output) or lines_match(unfolded(shown), unfolded(output))
 
 
 def lines_match(shown, output):
-    # If the host stalls, even a free lock takes long enough for the command to say that it waits.
+    # If the host stalls, even acquiring a free lock can take long enough for the CLI to report that it's waiting.
     if "waiting:" not in shown:
         output = re.sub(r"(?m)^leaselock: waiting:.*\n", "", output)
     # Likewise, `prune` may take long enough to log its progress.

@@ -1,10 +1,10 @@
 # shellcheck shell=bash
-# The test of a real bucket, which is in no suite.
+# Tests a real bucket.
 
-# No suite has it, because it needs a URL and may cost money.
+# This step isn't in any suite, because it needs a URL and may cost money.
 step bucket "Tests the bucket at a URL, and prints a report: ./test bucket URL"
 bucket() {
-    # The command alone can tell whether the credentials work, which saves the rest of the build if they do not.
+    # Try the credentials first. That only needs the CLI, so bad credentials don't cost a full build.
     echo "Building the command, to try the credentials."
     build_targets --bin leaselock
     verify/bucket/run.py connect
@@ -15,6 +15,6 @@ bucket() {
     local tests
     tests=$(cargo build -q "${workspace[@]}" --test it --message-format json-render-diagnostics |
         sed -n 's|.*"executable":"\([^"]*/deps/it-[^"]*\)".*|\1|p')
-    # A signal for this shell has to reach the script, which then cleans up.
+    # Use `exec`, so that signals sent to this shell reach the script and it can clean up.
     exec verify/bucket/run.py run "$tests"
 }

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What the steps of several suites use, and the filters that decide which suite runs a Rust test.
+# Helpers shared between suites, and the filters that decide which suite runs each Rust test.
 
 # --- what several steps use --------------------------------------------------
 
@@ -7,20 +7,21 @@ leaselock=target/debug/leaselock
 python_extension=$PWD/target/debug/lib_leaselock.so
 node_addon=$PWD/target/debug/libleaselock_node.so
 all_emulators="ministack minio azurite gcs"
-# All cargo commands use the same features. Otherwise cargo would build the dependencies again.
+# Use the same features in every cargo command, or cargo would rebuild the dependencies.
 workspace=(--workspace --features leaselock-cli/test-clock)
-# This is not empty under nohup.
+# Non-empty when running under nohup.
 ignored_hangup=$(trap -p HUP)
 
-# A test among the targets gives the dependencies the same features as in the tests. Without it, cargo
-# would build everything a second time.
+# Always includes a test target, so that the dependencies get the same features as in test builds. Otherwise cargo would
+# build everything twice.
 build_targets() { cargo build -q "${workspace[@]}" --test allocation "$@"; }
 
-# Builds the command, the Python extension, the addon for Node.js, and the proxy of the tests.
+# Builds the CLI, the Python extension, the Node.js addon and the tests' fault proxy.
 build() { build_targets --lib --bin leaselock --bin fault-proxy; }
 
-# Runs tests that must not ignore SIGHUP, because they send it. nextest also ends at a hangup, even under nohup.
-# So under nohup they get a session of their own, which the terminal's hangup does not reach.
+# Runs a command with SIGHUP not ignored, for tests that send that signal. Under nohup, the command also gets its own
+# session, where the terminal's hangup can't reach it. nextest needs that anyway, since it exits on SIGHUP even under
+# nohup.
 with_default_hangup() { # command…
     if [[ -n $ignored_hangup ]]; then
         setsid --wait env --default-signal=HUP "$@"
@@ -31,9 +32,8 @@ with_default_hangup() { # command…
 
 nextest() { with_default_hangup cargo nextest run "${workspace[@]}" "$@"; }
 
-# Prints a filter of nextest for the tests whose `#[ignore = "REASON"]` matches a regular expression.
-# nextest does not know these reasons. A test program prints them, and runs no test, if it is asked
-# for benchmarks.
+# Prints a nextest filter for the tests whose `#[ignore = "REASON"]` matches a regular expression. nextest doesn't know
+# the reasons, so we get them by asking each test binary for benchmarks, which prints them without running any tests.
 ignored_because() { # expression options-of-cargo…
     local names
     names=$(cargo test -q "${workspace[@]}" "${@:2}" -- --bench --format pretty |
@@ -45,7 +45,7 @@ ignored_because() { # expression options-of-cargo…
     echo "test(/^($names)\$/)"
 }
 
-# Builds the Python package, and lets `python3` import it. A step calls this in a subshell.
+# Builds the Python package and makes it importable by `python3`. Call this in a subshell.
 use_python_package() {
     build
     rm -rf target/python-package
@@ -55,20 +55,20 @@ use_python_package() {
     export PYTHONPATH=$PWD/target/python-package
 }
 
-# Gives `python3` the packages that the tests of the Python package use. A step calls this in a subshell.
+# Switches to a `python3` that has the Python package's test dependencies. Call this in a subshell.
 use_python_tools() {
     python/check.sh --install
     PATH=$PWD/target/python-tools/bin:$PATH
 }
 
-# Builds the Node.js package in node/, and puts Node.js first in PATH. A step calls this in a subshell.
+# Builds the Node.js package in node/, and puts Node.js first on PATH. Call this in a subshell.
 use_node_package() {
     build
     LEASELOCK_ADDON=$node_addon node/check.sh --build
     install_node
 }
 
-# Runs a file of tests/interop. Tests that mostly wait for leases run side by side, with the option -n.
+# Runs a test file from tests/interop. For tests that mostly wait for leases, pass -n to run them in parallel.
 run_interop() { # file options-of-pytest…
     LEASELOCK_COMMAND=$PWD/$leaselock pytest "tests/interop/$1" "${@:2}"
 }
@@ -80,14 +80,14 @@ node_reference() ( # [--check]
 
 # --- which suite runs a Rust test --------------------------------------------
 #
-# Each suite takes what the ones before it have left, so no test runs twice, and none is forgotten. A test
-# with `#[ignore = "slow"]` is always left to the long suite, and so is a program that is not named here.
+# Each suite takes the tests that the earlier suites left, so no test runs twice and none is missed. Tests marked
+# `#[ignore = "slow"]` always go to the long suite, as do test binaries that aren't named here.
 
-# The packages for Python and Node.js have no tests in Rust, but `--lib` would build them.
+# The Python and Node.js packages have no Rust tests, but `--lib` would still build them.
 libraries=(--lib --exclude leaselock-node --exclude leaselock-python)
 
-# The targets have to include each program that the filter names. Packages without a library cost
-# nothing, but they select the features of the whole workspace, so that the other steps can use this build.
+# The targets must include every binary that the filter names. Packages without a library stay selected: they cost
+# nothing to build, and they enable the whole workspace's features, so other steps can reuse this build.
 short_targets=(
     "${libraries[@]}" --exclude leaselock-history --exclude leaselock-sim --bin leaselock --test={it,first_run}
 )
@@ -96,15 +96,15 @@ short_tests='kind(lib) & not package(/^leaselock-(history|sim)$/) | binary(lease
 
 gate_programs=(allocation check cli composition directory first_run it recipes_wall starvation telemetry)
 gate_targets=("${libraries[@]}" --bin={leaselock,leaselock-mutants} "${gate_programs[@]/#/--test=}")
-# Of the tests that are repeated on every emulator, the gate has those in which the stores differ. The
-# tests of the command, of faults and of requests run on one emulator.
+# Of the tests that are repeated for each emulator, the gate runs those where the stores behave differently. It runs the
+# CLI, fault and request tests on just one emulator.
 gate_tests="(kind(lib) $(printf '| binary(%s) ' leaselock leaselock-mutants "${gate_programs[@]}"))
     & (not test(/::(ministack|minio|azurite|gcs)::/) | test(/::(conformance|diagnosis|profiles|prune)::/)
         | test(::ministack::) & (binary(cli) | test(/^(faults|stores|primitives::(budget|listing))::/)))"
 
-# Runs the tests that a filter selects, also the ignored ones, unless the reason rules that out here.
+# Runs the tests that match a filter. This includes ignored tests, unless their ignore reason means they can't run here.
 run_rust_tests() { # profile-of-nextest filter targets…
-    # The first reason names another step.
+    # An ignore reason that mentions ./test means that another step runs the test.
     local impossible reasons='\./test|child process'
     if ((EUID != 0)); then
         reasons+='|root'

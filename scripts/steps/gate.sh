@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# The gate, which CI runs after the short suite: all that is quick enough for every change. Its later steps
-# use the build of `lints`, so their order matters.
+# The gate: every check that's fast enough to run on each change. CI runs it after the short suite. Order matters,
+# because later steps reuse the build from `lints`.
 
 step format "Checks the formatting of the Rust code" \
     suite=gate
@@ -21,11 +21,11 @@ step dependencies "Checks the licences, bans, sources and advisories of the depe
     suite=gate
 dependencies() {
     cargo-deny --workspace check bans licenses sources
-    # No package registry has the database of advisories.
+    # The advisory database isn't in any package registry, so it may be unreachable.
     if cargo-deny --workspace fetch db >/dev/null 2>&1; then
         cargo-deny --workspace check advisories
     elif [[ -n ${GITHUB_ACTIONS-} ]]; then
-        # A release relies on this step.
+        # Don't skip the check on GitHub Actions, because releases rely on it.
         echo "the database of advisories is unreachable" >&2
         return 1
     else
@@ -36,7 +36,7 @@ dependencies() {
 step lints "Builds the library, the command, the bindings, the simulation and their tests, with clippy as the compiler" \
     suite=gate
 lints() {
-    # The later steps keep this, or they would compile our code again.
+    # Leave this set for the later steps, or they would recompile our code.
     export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/clippy.sh
     build_targets --lib --bin={leaselock,fault-proxy,leaselock-sim} --example report
     cargo test -q "${workspace[@]}" "${gate_targets[@]}" --no-run
@@ -81,7 +81,7 @@ step documents "Runs the code blocks and transcripts of the documents, and check
     suite=gate
 documents() (
     use_python_package
-    # The program of the Rust tutorial.
+    # The Rust tutorial runs this example.
     build_targets --example report
     from_conda jq jq==1.8.2
     use_python_tools
@@ -125,7 +125,7 @@ update-references() (
 step short-simulation "Runs the first 30 seeds of the simulation, and 15 with batches" \
     suite=gate
 short-simulation() {
-    # An optimised build would take longer than these seeds.
+    # Use a debug build, because an optimised build would take longer than running these seeds.
     build_targets --bin leaselock-sim
     simulate_unoptimised --seeds 30
     simulate_unoptimised --seeds 15 --only-each

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The suite `interop`: the recipes and examples of the documents, in other people's programs.
+# The `interop` suite: runs the documentation's recipes and examples with third-party programs.
 
 step shell-recipes "Runs the recipes for schedulers and shells, with stand-ins for the schedulers" \
     suite=interop packages="git systemd"
@@ -9,7 +9,7 @@ shell-recipes() (
     run_interop test_shell_recipes.py -n 2
 )
 
-# Only root can mount directories.
+# Mounting the directories requires root.
 step directories "Tests locks in a directory on a network share, and after a power failure" \
     suite=interop root_packages="sshfs openssh-server"
 directories() {
@@ -17,7 +17,7 @@ directories() {
     tests/interop/directories.sh "$leaselock"
 }
 
-# It starts a MinIO of its own, but can only use one that is installed.
+# This step starts its own MinIO. It lists the emulator only to make sure MinIO is installed.
 step name-servers "Runs jobs with glibc's resolver and a silent name server, in a network namespace" \
     suite=interop emulators=minio packages="iproute2 util-linux"
 name-servers() {
@@ -112,7 +112,7 @@ data-tools() {
         use_python_package
         install_node
         from_conda jq jq==1.8.2
-        # It has an environment of its own, so that its dependencies need not agree with those of s3fs.
+        # The AWS CLI gets its own environment, so that its dependencies can't conflict with those of s3fs.
         from_pypi aws-command awscli==1.46.2
         from_pypi file-tools adlfs==2026.8.0 cloudpathlib==0.26.0 datafusion==55.0.0 duckdb==2.0.1 gcsfs==2026.12.0 \
             google-cloud-storage==3.17.1 opendal==0.47.12 polars==2.2.0 psutil==7.2.2 pyarrow==26.0.1 "$pinned_pytest" \
@@ -145,7 +145,7 @@ step databases "Runs the fence in SQL on PostgreSQL, MariaDB and DuckDB" \
     suite=interop packages="mariadb-server-core util-linux"
 databases() (
     from_conda postgres postgresql==18.6
-    # Unlike DuckDB 2, this version has no count of rows.
+    # Unlike DuckDB 2, this version doesn't report a row count.
     from_pypi sql-drivers duckdb==1.5.6 psutil==7.2.2 'psycopg[binary]==3.3.9' PyMySQL==1.2.4 "$pinned_pytest"
     run_interop test_databases.py
 )
@@ -179,7 +179,7 @@ step schemas "Checks the workflows and manifests against their schemas" \
 schemas() (
     from_pypi schemas check-jsonschema==0.39.0 kubernetes-validate==1.37.0
     from_conda actionlint actionlint==1.7.12
-    # Without shellcheck, actionlint silently skips the scripts inside a workflow.
+    # Without shellcheck, actionlint silently skips the scripts embedded in a workflow.
     install_shellcheck
     actionlint .github/workflows/*.yml
     cd docs/recipes
@@ -205,13 +205,14 @@ step runtimes "Runs the examples for Lambda, its durable functions, Dask, Ray, S
 runtimes() {
     build
     await_emulators
-    # The pages pin the packages. In a subshell, so that the tests keep their own Python.
+    # The package versions are pinned in the pages. Install in a subshell, so that the tests keep their own Python.
     # shellcheck disable=SC2046 # The output is a list.
     (from_pypi runtimes aws-durable-execution-sdk-python-testing==1.4.0 \
         $(sed -n 's/^# pip install //p' docs/tasks/functions.md docs/tools/detached-leases.md | sort -u))
     (
         from_conda temporal temporalio-cli==1.7.0
-        # One at a time: Spark and Ray each keep two cores busy while they start, so other tests would lose their leases.
+        # Run serially. Spark and Ray each saturate two cores at startup, which would make other tests lose their
+        # leases.
         run_interop test_runtimes.py
     )
 }
@@ -253,7 +254,7 @@ redlock() {
     )
 }
 
-# It needs Debian or Ubuntu.
+# Requires Debian or Ubuntu.
 step schedulers "Compares periods with the firings of cron and systemd when the clocks change" \
     suite=interop packages="systemd util-linux"
 schedulers() {
@@ -267,7 +268,7 @@ schedulers() {
     run_interop test_schedulers.py "${options[@]}"
 }
 
-# It needs Debian, Ubuntu, or Prometheus with promtool and the node exporter.
+# Requires Debian or Ubuntu, or an existing Prometheus installation with promtool and the node exporter.
 step metrics "Follows status through a real Prometheus to its alerts" \
     suite=interop
 metrics() (

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The suite `release`: other systems, old compilers, the examples and the packages.
+# The `release` suite: checks other operating systems, old compilers, the examples and the packages.
 
 step npm-packages "Packs the Node.js package, installs it into an empty project, and lints the result" \
     suite=release
@@ -8,12 +8,12 @@ npm-packages() {
     packaging/npm/check.sh "$node_addon"
 }
 
-# No suite has it, because `site-in-browser` begins with it.
+# This step isn't in any suite, because `site-in-browser` runs it first.
 step site "Builds the documents into target/site, and checks their links"
 site() (
     from_conda site-programs lychee==0.23.0 mdbook==0.5.2
     scripts/docs/build_site.py
-    # Links to other sites are left out, so that the result depends on this repository alone.
+    # Skip external links, so that the result depends only on this repository.
     local check=(lychee --offline --include-fragments --no-progress)
     "${check[@]}" ./*.md 'docs/**/*.md' {python,node,verify,localstack,crates/*}/README.md \
         {cli,python,node}/ARCHITECTURE.md
@@ -46,11 +46,11 @@ more-lints() {
     for feature in aws azure gcp schedule; do cargo clippy -q -p leaselock --features "$feature" -- -D warnings; done
 }
 
-# Type-checks the library, the command and the two bindings for another system.
+# Type-checks the library, the CLI and both bindings for another operating system.
 check_for() { # target folder
     local target=$1 ring crates
-    # The C code of ring needs the SDK of Apple or Microsoft. Cargo skips a build script if the
-    # configuration has its results.
+    # ring's C code needs Apple's or Microsoft's SDK. We avoid compiling it by overriding the build script's output in
+    # the configuration, which makes Cargo skip the script.
     ring=$(cargo pkgid ring | sed 's/.*@//; s/\./_/g')
     for crates in "-p leaselock-cli -p leaselock-node -p leaselock-python" "-p leaselock-cli --no-default-features"; do
         # shellcheck disable=SC2086 # The variable is a list.
@@ -59,14 +59,15 @@ check_for() { # target folder
     done
 }
 
-# Zig cannot link them without Apple's SDK, because our dependencies use the frameworks Security and CoreFoundation.
+# We only type-check. Our dependencies use the Security and CoreFoundation frameworks, so Zig can't link without Apple's
+# SDK.
 step macos "Type-checks the library, the command and the packages for Python and Node.js for macOS on ARM and Intel" \
     suite=release
 macos() (
     use_cross_compiler
     check_for aarch64-apple-darwin target/macos
     check_for x86_64-apple-darwin target/macos
-    # The tests that the workflow runs on macOS. They need more C code, which `true` pretends to compile.
+    # Also check the tests that the workflow runs on macOS. They need more C code, so use `true` as a fake C compiler.
     local packages
     packages=$(grep -oP '^ *packages=\(\K[^)]+' .github/workflows/test.yml)
     # shellcheck disable=SC2086 # The variable is a list.
@@ -82,10 +83,11 @@ windows() {
     (
         from_conda windows-rust rust==1.96.0 rust-src==1.96.0 rust-std-x86_64-pc-windows-msvc==1.96.0
         install_windows_python
-        # Users build with Microsoft's linker, which we lack. So we check that target, and run MinGW's.
+        # Users build with Microsoft's linker, which we don't have. So we type-check the MSVC target and run the MinGW
+        # one.
         check_for x86_64-pc-windows-msvc target/windows
 
-        # conda-forge has no standard library for MinGW, so cargo builds it, which is unstable.
+        # conda-forge has no Rust standard library for MinGW, so cargo builds it, using an unstable feature.
         export RUSTC_BOOTSTRAP=1 CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER=wine
         local built=target/windows/x86_64-pc-windows-gnu/debug
         local options=(
@@ -104,7 +106,8 @@ windows() {
         rm -rf "$packages/leaselock"
         cp -r python/leaselock "$packages"
         cp "$built/_leaselock.dll" "$packages/leaselock/_leaselock.pyd"
-        # Python does not start under Wine 8 if one of its standard streams is a file. Our Windows has no Node.js.
+        # Use pipes, because Python won't start under Wine 8 if a standard stream is a file. Skip the JavaScript tests,
+        # because our Wine setup has no Node.js.
         true | LEASELOCK_COMMAND=$built/leaselock.exe wine target/windows-python/python.exe \
             -m pytest -p no:cacheprovider python/tests -k 'not gcs and not javascript' 2>&1 | cat
     )
@@ -114,14 +117,14 @@ step documentation "Builds the Rust documentation, in which warnings are errors"
     suite=release
 documentation() {
     local -x RUSTDOCFLAGS="-D warnings"
-    # The command has the name of the library, so their pages cannot be in the folder at the same time.
+    # The CLI and the library have the same name, so their docs can't be in the output directory at the same time.
     cargo doc "${workspace[@]}" --no-deps --bin leaselock
     cargo clean --doc
     cargo doc "${workspace[@]}" --no-deps
 }
 
-# It repeats tests on purpose: nextest gives each a process of its own, and `cargo test` does not. Its Python has only
-# the packages of the list, so it also rehearses the workflow's job for macOS.
+# This step deliberately repeats tests, because `cargo test` doesn't give each test its own process as nextest does. Its
+# Python has only the packages in requirements.txt, so it also rehearses the workflow's macOS job.
 step usual-commands "Runs cargo test, pytest and npm test as CONTRIBUTING.md gives them, without emulators" \
     suite=release packages=openssl
 usual-commands() (
@@ -131,7 +134,7 @@ usual-commands() (
     export VIRTUAL_ENV=$PWD/target/usual-python
 
     local commands line
-    # grep fails the step if the table is gone.
+    # If the table is missing, grep fails the step.
     commands=$(sed -n '/^## The usual commands/,/^## /p' CONTRIBUTING.md | grep '^|.*`' | cut -d '`' -f 2)
     while read -r line; do
         echo "-- $line"
@@ -162,11 +165,11 @@ END
     cargo test -q --locked --test composition
 )
 
-# A program that depends on the library ignores our Cargo.lock.
+# Programs that depend on the library ignore our Cargo.lock, so they may get newer versions.
 step newest-versions "Tests the library on each store with the newest dependencies that the compiler allows" \
     suite=release emulators="$all_emulators"
 newest-versions() {
-    # This workspace consists of links to ours, but gets a Cargo.lock of its own.
+    # Create a workspace of symlinks to ours, but with its own Cargo.lock.
     local folder=target/newest entry slow
     rm -rf "$folder"
     mkdir -p "$folder"
@@ -174,7 +177,7 @@ newest-versions() {
         [[ $entry == target || $entry == Cargo.lock ]] || ln -s "../../$entry" "$folder"
     done
 
-    # Cargo would otherwise choose the versions for our oldest compiler.
+    # Raise rust-version, or Cargo would pick versions that work with our oldest supported compiler.
     local compiler
     compiler=$(rustc --version | grep -oE '[0-9]+\.[0-9]+\.[0-9]+')
     rm "$folder/Cargo.toml"
@@ -182,9 +185,9 @@ newest-versions() {
     cp Cargo.lock "$folder"
     cargo update --manifest-path "$folder/Cargo.toml"
 
-    # After the step `lints`, each new deprecation would be an error.
+    # Turn off the clippy wrapper that the `lints` step sets, or every new deprecation would be an error.
     local -x RUSTC_WORKSPACE_WRAPPER=
-    # With the usual target folder, only what the updates affect is built again.
+    # Reuse the usual target directory, so that only the crates affected by the updates are rebuilt.
     local targets=(--manifest-path "$folder/Cargo.toml" --target-dir target --test it)
     slow=$(ignored_because slow "${targets[@]}")
     run_rust_tests default "test(/^stores::/) & not $slow" "${targets[@]}"
@@ -198,7 +201,7 @@ examples() {
     await_emulators
     for example in examples/*.rs examples/*/main.rs; do
         example=$(basename "${example%/main.rs}" .rs)
-        # It needs arguments, which it gets below.
+        # `loader` needs arguments, so it runs separately below.
         [[ $example != loader ]] || continue
         echo "-- $example"
         "target/debug/examples/$example"
@@ -223,12 +226,12 @@ step measurements "Runs short measurements of benches/, which also check exclusi
     suite=release packages=openssl
 measurements() {
     local package=(--manifest-path benches/Cargo.toml --target-dir target/benches/cargo --features peers)
-    # The package is outside the workspace, so no other step looks at it.
+    # The benchmark package is outside the workspace, so no other step checks it.
     cargo fmt --check --manifest-path benches/Cargo.toml
     cargo clippy -q "${package[@]}" --all-targets -- -D warnings
     echo "-- the clients of the lock servers, which are only compiled"
     (
-        # The client of etcd is generated with protoc.
+        # The etcd client is generated with protoc.
         from_conda protoc libprotobuf==7.35.1
         cargo clippy -q "${package[@]}" --features servers --all-targets -- -D warnings
     )
@@ -243,7 +246,7 @@ measurements() {
 
 packaging_tools="buildah curl debian-archive-keyring dpkg make mmdebstrap musl-tools podman qemu-user-static runc"
 
-# It needs Debian or Ubuntu on x86-64, and root for the containers.
+# Requires Debian or Ubuntu on x86-64, and root for the containers.
 step packages "Builds the packages for Linux, installs them in each way, and runs them on ARM, musl and glibc 2.17" \
     suite=release emulators=minio packages="$packaging_tools"
 packages() { # [--optimise]
@@ -254,7 +257,7 @@ packages() { # [--optimise]
     )
     (
         use_cross_compiler
-        # This one is always optimised, because a test limits its size.
+        # This build is always optimised, because a test enforces a limit on its size.
         packaging/build.sh x86_64-unknown-linux-musl command
         disable_optimisation
         packaging/build.sh aarch64-unknown-linux-musl command
@@ -271,11 +274,11 @@ step full-packages "The same with optimised packages for Python and Node.js on x
     emulators=minio packages="$packaging_tools"
 full-packages() { packages --optimise; }
 
-# Optimising takes minutes for each package, and does not change how it is packed or installed.
+# Optimising takes minutes per package, and doesn't affect how it's packed or installed.
 disable_optimisation() { export CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off; }
 
-# Builds the wheel and then the addon, and checks that they share one build of the library. An update of
-# PyO3, napi or maturin could otherwise end the sharing without anyone noticing.
+# Builds the wheel and then the addon, and checks that they share one build of the library. Otherwise an update to PyO3,
+# napi or maturin could silently break the sharing.
 build_bindings() { # target
     packaging/build.sh "$1" python node
     local library wheel=(target/built/"$1"/leaselock-*.whl)
@@ -288,7 +291,7 @@ build_bindings() { # target
     done
 }
 
-# In a subshell, so that none of these programs stays in PATH.
+# Runs in a subshell, so that none of these programs stays on PATH.
 try_packages() (
     (from_pypi installers pipx==1.21.8 uv==0.14.0)
     (from_conda installer-programs act==0.2.87 ruby==4.0.6)
@@ -296,7 +299,7 @@ try_packages() (
     PATH=$PATH:$PWD/target/installers/bin:$PWD/target/installer-programs/bin run_interop test_installers.py
 
     from_debian arm64 musl nodejs python3
-    # The Node.js for musl needs a newer one than Debian 12 has.
+    # Node.js for musl needs a newer musl than Debian 12 has.
     from_debian amd64 musl
     install_musl_node
     install_musl_python
@@ -313,8 +316,8 @@ try_packages() (
 step source-packages "Builds the crates, the documentation and the sdist as the registries and pip would" \
     suite=release
 source-packages() (
-    # Cargo 1.95 builds each of our crates against packaged copies of the others. With a target folder that
-    # was used before, it would reuse the old copies, because their version has not changed.
+    # Use a fresh target directory. Cargo 1.95 builds each of our crates against packaged copies of the others, and
+    # would reuse old copies from an earlier run because their version hasn't changed.
     folder=$(mktemp -d)
     trap 'rm -rf "$folder"' EXIT
     cargo publish --dry-run --allow-dirty --locked --workspace --target-dir "$folder"

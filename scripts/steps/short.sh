@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The short suite, which a plain `./test` runs. It shows a newcomer within minutes that the library works.
+# The short suite, run by a plain `./test`. It lets a newcomer confirm within minutes that the library works.
 
 step short-tests "Runs the unit tests, the tests in memory and in a directory, and conformance on two servers" \
     suite=short emulators="minio azurite"
@@ -9,7 +9,7 @@ short-tests() {
     cargo test "${workspace[@]}" "${short_targets[@]}" --no-run
     slow=$(ignored_because slow "${short_targets[@]}")
     await_emulators
-    # Nearly all the time of these tests is spent waiting for leases, so more of them can run at once.
+    # These tests spend nearly all their time waiting for leases, so we can run more of them at once.
     nextest "${short_targets[@]}" --test-threads 32 --run-ignored all -E "($short_tests) & not $slow"
     left_out+=(
         "most tests of faults and of the command, and two of the four emulators: ./test gate"

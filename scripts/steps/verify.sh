@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The suite `verify`: the slow tests, and the search for rare faults.
+# The `verify` suite: runs the slow tests and searches for rare bugs.
 
 step slow-tests "Runs all other Rust tests: large scenes, random cases, more stores, and those of the verifiers" \
     suite=verify emulators="$all_emulators" packages="$test_packages"
@@ -17,14 +17,15 @@ step python-versions "Tests signals, cancellation, forks, the exit and annotatio
     suite=verify
 python-versions() (
     use_python_package
-    # The gate has 3.11. 3.14 raises Ctrl-C at more points than the others, and 3.12.2 starts no thread during its exit.
+    # The gate covers 3.11. 3.14 raises KeyboardInterrupt at more points than the other versions, and 3.12.2 can't start
+    # threads during shutdown.
     for version in 3.12.2 3.14.8 3.15.1; do
         (
             from_conda "python-$version" "python==$version"
             from_pypi "pytest-$version" "$pinned_pytest"
             python3 --version
             files=(python/tests/test_{cancel,import,process,signals}.py)
-            # Since 3.14, annotations are deferred.
+            # Annotations are evaluated lazily from 3.14 on, so also run the tests that depend on them.
             [[ $version == 3.12.* ]] || files+=(python/tests/test_{decorator,newest_python,other_decorators,result_types}.py)
             pytest -p no:cacheprovider -k 'not test_command_and_python and not fastapi' "${files[@]}"
         )
@@ -39,7 +40,7 @@ step model "Explores every order of events in small worlds" \
     suite=verify
 model() { cargo run -q --profile verify -p leaselock-model; }
 
-# Seeds that have passed once find little when they run again, so each run starts somewhere else.
+# Starts at a random seed, because rerunning seeds that have already passed rarely finds anything.
 simulate_new_seeds() { # count
     local first
     first=$(python3 -c 'import random; print(random.randrange(10**6, 10**12))')
@@ -54,7 +55,7 @@ simulation() { simulate_new_seeds 20000; }
 step full-simulation "The same with 100,000 new seeds, for a change of the protocol and before a release"
 full-simulation() { simulate_new_seeds 100000; }
 
-# It starts emulators of its own, because they have to follow its shifted clock.
+# This step starts its own emulators, because they must follow its shifted clock.
 step payments "Prunes the store of the payment example while it takes 1,000 payments, on three stores" \
     suite=verify
 payments() (
@@ -66,7 +67,7 @@ payments() (
 step simulation-tests "Tests the simulation itself" \
     suite=verify
 simulation-tests() {
-    # This is the flag of `cargo sim`. If RUSTFLAGS overrides it, the test that needs it fails.
+    # This is the same flag that `cargo sim` sets. If RUSTFLAGS overrides it, the test that needs it fails.
     cargo test -q --profile verify --config "target.'cfg(all())'.rustflags=['--cfg=tokio_unstable']" \
         -p leaselock-sim --test simulation -- --include-ignored
 }
@@ -80,7 +81,7 @@ mutants() (
     cargo run -q -p leaselock-mutants
 )
 
-# It starts emulators of its own, because it kills them.
+# This step starts its own emulators, because it kills them.
 step chaos "Kills, freezes and cuts off real processes for five minutes" \
     suite=verify
 chaos() {

@@ -1,4 +1,4 @@
-//! Batches of `each`, from a fan-out of a few items to a long list.
+//! Scenes for `each` batches, ranging from a small fan-out to a long list of items.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -13,38 +13,38 @@ use super::clock::{now, sleep};
 use super::cloud::{self, StoreModel};
 use super::measurement::Measurement;
 
-/// The scenes. Their requests are divided by the number of items.
+/// A batch scene, and the figure that it measures. Requests are reported per item.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Batch {
-    /// Its time, as a multiple of the work alone.
+    /// Total run time, as a multiple of the time that the work alone would take.
     Run(Shape),
-    /// The seconds from the start of its first item to that of its last.
+    /// Seconds between the starts of the first and last items.
     Starts(Shape),
-    /// The seconds from the end of its last item to the end of its last call.
+    /// Seconds from when the last item finishes until the last call returns.
     Tail(Shape, StoreModel),
-    /// The seconds of `history` over its keys.
+    /// Seconds that `history` takes over the batch's keys.
     History(Shape),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Shape {
     pub(crate) items: usize,
-    /// The seconds of work for an item.
+    /// Seconds of work per item.
     pub(crate) work: f64,
-    /// Each item's work differs from `work` by up to this many seconds.
+    /// The most by which an item's work deviates from `work`, in seconds.
     pub(crate) jitter: f64,
-    /// Each call has a process of its own.
+    /// The number of `each` calls, each in its own process.
     pub(crate) calls: usize,
-    /// How many items each call works on at a time.
+    /// The number of items that each call works on concurrently.
     pub(crate) jobs: usize,
 }
 
 struct World {
     bucket: Bucket,
     connections: RefCell<Vec<Bucket>>,
-    /// The time at which each item has begun.
+    /// When each item started.
     starts: RefCell<HashMap<String, f64>>,
-    /// The time at which the latest item has ended.
+    /// When an item last finished.
     last_end: Cell<f64>,
 }
 
@@ -88,7 +88,8 @@ impl World {
         let work = async |item: &str, _: &_| {
             let earlier = self.starts.borrow_mut().insert(item.to_owned(), now());
             assert!(earlier.is_none(), "{item} has run twice");
-            // Every build gives the n-th item to start the same work.
+            // Seed by start order, so that the n-th item to start takes equally long in every
+            // build.
             let mut rng = fastrand::Rng::with_seed(self.starts.borrow().len() as u64);
             sleep(shape.work + shape.jitter * (2.0 * rng.f64() - 1.0)).await;
             self.last_end.set(now());

@@ -1,4 +1,5 @@
-//! Virtual time. Tokio's clock is paused, so it jumps to the next timer whenever all tasks wait.
+//! Virtual time. Tokio's clock is paused, so it jumps to the next timer whenever all tasks are
+//! idle.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -8,14 +9,14 @@ use leaselock::clock::{BootTime, Clock, ClockReading, WallTime};
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
-/// The wall clock at the start, in seconds since 1970.
+/// The wall-clock time at the start of the simulation, in seconds since 1970.
 const EPOCH: i64 = 1_798_000_000;
-/// How long each host has been running at the start.
+/// Each host's uptime at the start of the simulation.
 const UPTIME: Duration = Duration::from_secs(3600);
-/// The library sleeps "for ever" until a time that would overflow an `Instant`.
+/// Cap on sleeps. To sleep forever, the library passes a time that would overflow an `Instant`.
 const LONGEST_SLEEP: Duration = Duration::from_secs(365 * 86_400);
 
-/// Runs `work` in virtual time, and abandons the tasks that it leaves behind.
+/// Runs `work` in virtual time, and abandons any tasks that it leaves running.
 pub(super) fn block_on<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -25,13 +26,14 @@ pub(super) fn block_on<T>(work: impl Future<Output = T>) -> T {
     let tasks = LocalSet::new();
     let result = tasks.block_on(&runtime, work);
 
-    // Guards that are dropped outside the runtime would read the real clock, and start releases.
+    // Leak the tasks. A guard dropped outside the runtime would read the real clock and start a
+    // release.
     std::mem::forget(tasks);
     std::mem::forget(runtime);
     result
 }
 
-/// The seconds since the start of the simulation.
+/// Returns the seconds elapsed since the start of the simulation.
 pub(super) fn now() -> f64 {
     start().elapsed().as_secs_f64()
 }
@@ -40,7 +42,7 @@ pub(super) async fn sleep(seconds: f64) {
     tokio::time::sleep(Duration::from_secs_f64(seconds)).await;
 }
 
-/// The clocks of one host.
+/// The boot clock and wall clock of one simulated host.
 #[derive(Clone, Debug)]
 pub(super) struct HostClock {
     wall_offset_micros: i64,
@@ -49,7 +51,7 @@ pub(super) struct HostClock {
 impl HostClock {
     pub(super) const EXACT: Self = Self { wall_offset_micros: 0 };
 
-    /// A host whose wall clock is wrong by up to 10 ms.
+    /// Returns a clock whose wall time is off by a random amount of up to 10 ms.
     pub(super) fn random() -> Self {
         Self { wall_offset_micros: fastrand::i64(-10_000..10_000) }
     }

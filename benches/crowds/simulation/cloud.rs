@@ -1,5 +1,5 @@
-//! Gives the bucket of the tests the latency and the profile of a cloud. It loses no request and no
-//! answer, and its listings are never stale.
+//! Simulates a cloud store by giving the test bucket a cloud's latency and profile. Requests and
+//! responses are never lost, and listings are never stale.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,15 +10,17 @@ use serde::{Deserialize, Serialize};
 
 use super::clock::HostClock;
 
-/// The mean round trip of a read, in seconds.
+/// Mean round-trip time of a read, in seconds.
 const READ: f64 = 0.025;
-/// That of a write or a deletion.
+/// Mean round-trip time of a write or deletion, in seconds.
 pub(super) const WRITE: f64 = 0.060;
-/// That of one page of a listing.
+/// Mean round-trip time of one listing page, in seconds.
 const LIST: f64 = 0.050;
-/// With stalls, this share of the requests takes 1 to 5 s longer. That is an assumption.
+/// The fraction of requests that take an extra 1 to 5 s when stalls are enabled. This is an assumed
+/// value.
 const STALLED_SHARE: f64 = 0.01;
-/// The library's default bound on the requests to a cloud, in a process with 1,024 descriptors.
+/// The library's default limit on in-flight cloud requests, in a process with 1,024 file
+/// descriptors.
 pub(super) const MAX_IN_FLIGHT: usize = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -42,7 +44,8 @@ impl StoreModel {
         bucket.stamp_by(&HostClock::EXACT);
         bucket.imitate(if self == Self::Gcs { Cloud::Google } else { Cloud::S3 });
         bucket.configure(|profile| {
-            // These allow shorter bursts than the profile's, so that a small crowd meets them too.
+            // These limits allow shorter bursts than the profile's, so that small crowds get
+            // throttled too.
             profile.limits = self.limits();
             if has_exact_dates {
                 profile.dates = Some(Dates::WHOLE_SECONDS);
@@ -60,18 +63,18 @@ impl StoreModel {
     }
 }
 
-/// Returns the connection of a new process.
+/// Creates the connection for a new process.
 pub(super) fn connect(bucket: &Bucket, has_stalls: bool) -> Bucket {
-    // A cloud tells its time in every answer. The library must instead write a probe to learn the
-    // time of a custom store such as this one, so we make probes free.
+    // A real cloud reports its time in every response. With a custom store like this one, the
+    // library has to write a probe object to learn the time, so we make those probes free.
     let connection = bucket.connect().ignoring(".leaselock/time-");
     connection.delay_each_way(&HostClock::EXACT, move |request| {
-        // Half of the stalls are on the way to the store, and half on the way back.
+        // Half of the stalls delay the request, and half delay the response.
         let is_stalled = has_stalls && fastrand::f64() < STALLED_SHARE / 2.0;
         let stall = if is_stalled { 1.0 + 4.0 * fastrand::f64() } else { 0.0 };
         one_way_delay(request) + Duration::from_secs_f64(stall)
     });
-    // A change reaches the store even if its sender has stopped waiting for it.
+    // Writes and deletions reach the store even if the sender stops waiting for the response.
     connection.on_request(|request| match request.verb {
         Verb::Put | Verb::Delete => Fate::Late(Duration::ZERO),
         Verb::Get | Verb::List => Fate::Plain,
@@ -79,11 +82,11 @@ pub(super) fn connect(bucket: &Bucket, has_stalls: bool) -> Bucket {
     connection
 }
 
-/// Opens the store of a new process, which has a host of its own.
+/// Opens the `Store` for a new process, running on its own host.
 pub(super) async fn open_store(connection: &Bucket, max_in_flight: usize) -> Store {
     Store::from_object_store(connection.as_store())
-        // On a bucket, a process reads the cached result of the check. A custom store has no such
-        // cache, so every process would run the whole check.
+        // On a real bucket, a process reads the cached result of the store check. Custom stores
+        // have no such cache, so every process would run the full check.
         .check_preconditions(false)
         .max_requests(max_in_flight)
         .runtime(TaskRuntime::Current)
@@ -94,13 +97,14 @@ pub(super) async fn open_store(connection: &Bucket, max_in_flight: usize) -> Sto
         .expect("the options are valid")
 }
 
-/// Half of the mean round trip, give or take a quarter.
+/// Returns a random delay within 25 % of half the mean round-trip time.
 fn one_way_delay(request: &Request) -> Duration {
     let round_trip = match request.verb {
         Verb::Get => READ,
         Verb::Put | Verb::Delete => WRITE,
         Verb::List => LIST,
     };
-    // Tokio rounds each sleep up to a millisecond, which adds half of one on average.
+    // Subtract 0.5 ms, the average that tokio adds by rounding each sleep up to a whole
+    // millisecond.
     Duration::from_secs_f64(round_trip / 2.0 * (0.75 + fastrand::f64() / 2.0) - 0.0005)
 }

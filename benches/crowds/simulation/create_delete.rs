@@ -1,5 +1,6 @@
-//! The simplest lock on a bucket, without the library: create an object to acquire, and delete it
-//! to release. It has no queue, no tokens and no expiry, so a holder that dies keeps it for ever.
+//! The simplest possible lock on a bucket, which doesn't use the library: create an object to
+//! acquire, and delete it to release. There is no queue, no fencing token and no expiry, so a
+//! holder that dies keeps the lock forever.
 
 use leaselock_benches::bucket::Bucket;
 use object_store::path::Path;
@@ -19,7 +20,7 @@ pub(super) async fn release(connection: &Bucket, name: &str) {
     }
 }
 
-/// Does the work under the lock and stores a result, unless the key has a result already.
+/// Runs `work` under the lock and stores a result, unless `key` already has one.
 pub(super) async fn once(connection: &Bucket, key: &str, work: impl Future<Output = ()>) {
     let result = Path::from(format!("results/{key}"));
     acquire(connection, key).await;

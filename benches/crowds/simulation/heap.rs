@@ -1,4 +1,4 @@
-//! The heap that a held lease takes. This is measured in real time, with the library's own thread.
+//! Measures heap usage per held lease. This runs in real time, using the library's own thread.
 #![allow(unsafe_code, reason = "an allocator that counts")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -13,9 +13,9 @@ use object_store::{ObjectStore, ObjectStoreExt};
 
 use crate::Result;
 
-/// So many that the fixed costs of the process hardly count.
+/// Large enough to make the process's fixed overhead negligible.
 const LEASES: usize = 10_000;
-/// So long that no renewal begins while we measure, however slow this host is.
+/// Long enough that no renewal starts during the measurement, however slow the host is.
 const TTL: Duration = Duration::from_secs(3600);
 
 static LIVE_BYTES: AtomicUsize = AtomicUsize::new(0);
@@ -25,17 +25,17 @@ struct CountingAllocator;
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-// SAFETY: every call is forwarded unchanged to the system's allocator, and counting allocates nothing.
+// SAFETY: every call is forwarded unchanged to the system allocator, and counting doesn't allocate.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         LIVE_BYTES.fetch_add(layout.size(), Ordering::Relaxed);
-        // SAFETY: the caller guarantees what the system's allocator requires.
+        // SAFETY: the caller upholds the system allocator's requirements.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         LIVE_BYTES.fetch_sub(layout.size(), Ordering::Relaxed);
-        // SAFETY: the system's allocator allocated this memory, with this layout.
+        // SAFETY: this memory came from the system allocator, with the same layout.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
@@ -53,13 +53,14 @@ async fn hold_leases() -> Result<f64> {
     for number in 0..LEASES {
         guards.push(store.lock(format!("held/{number}")).ttl(TTL).acquire().await?);
     }
-    // A bucket would keep the records elsewhere, so they must not count.
+    // Delete the records so that they aren't counted. With a real bucket, they wouldn't be on our
+    // heap.
     for object in objects.list(None).try_collect::<Vec<_>>().await? {
         objects.delete(&object.location).await?;
     }
     let after = LIVE_BYTES.load(Ordering::Relaxed);
 
-    // Their records are gone, so there is nothing to release.
+    // The records are gone, so there is nothing to release.
     std::mem::forget(guards);
     Ok((after - before) as f64 / LEASES as f64)
 }

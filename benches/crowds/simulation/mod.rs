@@ -1,8 +1,8 @@
-//! Runs one trial in virtual time: a crowd of new processes, and one bucket. [`traffic`] has the
-//! scenes in which they do not all start together.
+//! Runs one trial in virtual time: a crowd of new processes sharing one bucket. See [`traffic`] for
+//! scenes in which the processes don't all start together.
 //!
-//! Only this folder uses the library, and only through its public API, so that it also builds with
-//! the library of an older commit. `run.sh` keeps a baseline's results until this folder changes.
+//! Only this directory uses the library. It sticks to the public API, so that it also builds
+//! against older commits. `run.sh` reuses a baseline's cached results until this directory changes.
 
 pub(crate) mod batch;
 mod clock;
@@ -28,25 +28,25 @@ pub(crate) use self::cloud::StoreModel;
 use self::observer::Observer;
 use self::process::Process;
 
-/// A trial is given up after this many seconds. The slowest scene takes about a quarter of them.
+/// A trial is abandoned after this many seconds. The slowest scene takes about a quarter of this.
 const TIME_LIMIT: f64 = 600.0;
-/// It is also given up after this many requests, because they cost real time.
+/// A trial is also abandoned after this many requests, because simulating them takes real time.
 const MAX_REQUESTS: u64 = 1_000_000;
 
-/// Everything that a result depends on, apart from the code. All times are in seconds.
+/// All the inputs that determine a result, apart from the code. Times are in seconds.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Trial {
     pub(crate) workload: Workload,
     pub(crate) store: StoreModel,
     /// The number of processes.
     pub(crate) size: usize,
-    /// Each process starts at a random moment within this time.
+    /// Each process starts after a random delay of up to this long.
     pub(crate) spread: f64,
     pub(crate) seed: u64,
 }
 
 impl Trial {
-    /// How many may hold at once.
+    /// Returns the number of concurrent holders allowed.
     pub(crate) fn permits(&self) -> usize {
         match self.workload.primitive {
             Primitive::ReadLock => self.size,
@@ -60,7 +60,7 @@ impl Trial {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Workload {
     pub(crate) primitive: Primitive,
-    /// How long a holder works, in seconds.
+    /// How long each process holds the lock, in seconds.
     pub(crate) hold: f64,
 }
 
@@ -71,26 +71,27 @@ pub(crate) enum Primitive {
     Semaphore { permits: u32 },
 }
 
-/// The result of a trial. Requests are the mean for one process.
+/// The result of a trial. Request counts are means per process.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Outcome {
-    /// The seconds until the trial was done or given up, from the last start.
+    /// Seconds from the start of the last process until the trial finished or was abandoned.
     pub(crate) time: f64,
     pub(crate) is_given_up: bool,
-    /// Writes and listings, which have the same price on S3.
+    /// Writes and listings, which cost the same on S3.
     pub(crate) writes: f64,
     pub(crate) reads: f64,
     pub(crate) deletions: f64,
-    /// The number of errors and lost leases, by their reason.
+    /// The number of errors and lost leases, by reason.
     pub(crate) failed_calls: BTreeMap<String, usize>,
     pub(crate) unconfirmed_releases: usize,
-    /// The most holders at one time.
+    /// The peak number of concurrent holders.
     pub(crate) most_holders: usize,
-    /// The first breach of a guarantee, such as two holders of one lock.
+    /// The first safety violation, such as two holders of an exclusive lock.
     pub(crate) violation: Option<String>,
 }
 
-/// Runs the trial. A program can do so only once, because virtual time has one global origin.
+/// Runs the trial. Call this only once per program run, because virtual time has a single global
+/// origin.
 pub(crate) fn run(trial: Trial) -> Outcome {
     fastrand::seed(trial.seed);
     let has_exact_dates = false;
@@ -98,14 +99,14 @@ pub(crate) fn run(trial: Trial) -> Outcome {
     clock::block_on(async { Crowd::start(trial, &bucket).finish().await })
 }
 
-/// The processes of a trial.
+/// The simulated processes in a trial.
 #[derive(Default)]
 struct Crowd {
     connections: Vec<Bucket>,
     tasks: Vec<JoinHandle<()>>,
     observer: Rc<RefCell<Observer>>,
     last_start: f64,
-    /// When the last call so far has returned. The shutdown of the store follows.
+    /// When the most recent call returned. This excludes the `Store` shutdown that follows.
     last_return: Rc<Cell<f64>>,
 }
 
@@ -127,14 +128,15 @@ impl Crowd {
                 process.run(&store).await;
                 last_return.set(now());
                 store.shutdown().await;
-                // The library's tasks outlive a simulated process, and could otherwise still send.
+                // The library's tasks outlive the simulated process, so stop them from sending more
+                // requests.
                 connection.set_line(Line::Hanging);
             }));
         }
         crowd
     }
 
-    /// Waits until all have exited, so that the requests of their shutdown count too.
+    /// Waits for every process to exit, so that requests sent during shutdown are counted too.
     async fn finish(&self) -> Outcome {
         let is_done = self.wait_for_exits().await;
         let end = if is_done { self.last_return.get() } else { now() };
@@ -149,7 +151,7 @@ impl Crowd {
         }
     }
 
-    /// Returns false if the trial reaches one of its limits first.
+    /// Returns false if `TIME_LIMIT` or `MAX_REQUESTS` is reached before all processes exit.
     async fn wait_for_exits(&self) -> bool {
         while !self.tasks.iter().all(JoinHandle::is_finished) {
             if now() >= TIME_LIMIT || self.requests(Counts::total) >= MAX_REQUESTS {
@@ -160,7 +162,7 @@ impl Crowd {
         true
     }
 
-    /// The sum of `count` over all processes.
+    /// Sums `count` over all processes.
     fn requests(&self, count: fn(&Counts) -> u64) -> u64 {
         self.connections.iter().map(|connection| count(&connection.counts())).sum()
     }

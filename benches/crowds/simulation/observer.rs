@@ -1,4 +1,5 @@
-//! Watches all processes from the outside: checks exclusion, and collects what became of each call.
+//! A global observer of all processes, which checks mutual exclusion and records each call's
+//! outcome.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -11,14 +12,14 @@ use super::clock::now;
 #[derive(Default)]
 pub(super) struct Observer {
     outcome: Outcome,
-    /// The guards that have not yet begun to release, by the number of their acquisition.
+    /// Guards whose release hasn't started yet, keyed by acquisition number.
     holders: BTreeMap<usize, Rc<LockGuard>>,
     acquisitions: usize,
     last_token: Option<FencingToken>,
 }
 
 impl Observer {
-    /// Adds a holder. Returns the number of the acquisition.
+    /// Registers a holder, and returns its acquisition number.
     pub(super) fn on_acquired(&mut self, guard: Rc<LockGuard>, permits: usize) -> usize {
         if permits == 1 {
             if self.last_token.is_some_and(|last| guard.token() <= last) {
@@ -29,7 +30,8 @@ impl Observer {
 
         self.acquisitions += 1;
         self.holders.insert(self.acquisitions, guard);
-        // The library has told the owner of a lost guard so, and may then admit a successor.
+        // Don't count lost guards. Once the library has reported the loss to a guard's owner, it
+        // may admit a successor.
         let at_once = self.holders.values().filter(|guard| guard.is_held()).count();
         self.outcome.most_holders = self.outcome.most_holders.max(at_once);
         if at_once > permits {
@@ -38,7 +40,7 @@ impl Observer {
         self.acquisitions
     }
 
-    /// Removes a holder, and drops our reference to its guard.
+    /// Unregisters a holder, and drops our reference to its guard.
     pub(super) fn on_work_done(&mut self, acquisition: usize) {
         self.holders.remove(&acquisition);
     }
@@ -51,7 +53,7 @@ impl Observer {
         self.outcome.unconfirmed_releases += 1;
     }
 
-    /// What we have seen so far. The caller adds the time and the requests.
+    /// Returns the observations so far. The caller fills in the time and the request counts.
     pub(super) fn outcome(&self) -> Outcome {
         self.outcome.clone()
     }

@@ -1,7 +1,7 @@
-//! What one simulated process does.
+//! The behaviour of one simulated process.
 //!
-//! Each has its own `Store`, connection, clock and random numbers. The library keeps its state
-//! machines in the `Store`, so the processes meet only in the bucket.
+//! Each process has its own `Store`, connection, clock and random number generator. The library
+//! keeps its state machines in the `Store`, so processes interact only through the bucket.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -12,18 +12,18 @@ use super::clock::sleep;
 use super::observer::Observer;
 use super::{Primitive, Trial};
 
-/// The name of the one lock that all processes use.
+/// The name of the lock that all processes contend for.
 const NAME: &str = "x";
 
 pub(super) struct Process {
     pub(super) trial: Trial,
-    /// Processes are numbered from 0.
+    /// The index of this process, starting from 0.
     pub(super) number: usize,
     pub(super) observer: Rc<RefCell<Observer>>,
 }
 
 impl Process {
-    /// Acquires, works and releases. A call that fails costs the process its turn.
+    /// Acquires the lock, works and releases it. If a call fails, the process doesn't retry.
     pub(super) async fn run(&self, store: &Store) {
         let result = self.take_turn(store).await;
         let mut observer = self.observer.borrow_mut();

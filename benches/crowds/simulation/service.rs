@@ -1,7 +1,8 @@
-//! One process of a service, which takes a read lock or a permit for each of its requests.
+//! Simulates a single service process that takes a read lock or a permit for each request it
+//! serves.
 //!
-//! Its tasks come and go at different times. In a crowd they all start together, which hides what the
-//! releases of some do to the acquisitions of others.
+//! Its tasks arrive and leave at different times, which shows how some tasks' releases affect other
+//! tasks' acquisitions. A crowd hides that effect, because its members all start together.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -18,34 +19,36 @@ use super::clock::{HostClock, now, sleep};
 use super::cloud::{self, StoreModel};
 use super::measurement::Measurement;
 
-/// For how many seconds callers keep coming.
+/// How long new callers keep arriving, in seconds.
 const DURATION: f64 = 60.0;
-/// The timeout of the callers that have one.
+/// The acquire timeout, in the scenes that use one.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The scenes. A `rate` is in calls a second, and a hold takes 0.5 to 1.5 s.
+/// A service scene, and the figure that it measures. `rate` is in calls per second, and each hold
+/// lasts 0.5 to 1.5 s.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Service {
-    /// The writes until a reader has the lock, while 60 others release it one after the other.
+    /// The number of writes until a reader gets the lock, while 60 other readers release it one by
+    /// one.
     AmongReleases,
-    /// The mean wait of readers.
+    /// The readers' mean wait.
     Readers { rate: f64 },
-    /// The percentage of the permits that is in use, if each task asks again after its release.
+    /// The percentage of permits in use, when each task acquires again after releasing.
     Workers { tasks: usize, permits: u32 },
-    /// The longest call with a timeout, if more permits are wanted than there are.
+    /// The duration of the longest call with a timeout, when demand exceeds the available permits.
     Overload { rate: f64, permits: u32 },
-    /// How many readers with a timeout fail because the store is down for a second.
+    /// The number of readers with a timeout that fail because of a one-second store outage.
     Outage { rate: f64 },
 }
 
-/// What has become of a call. Times are in seconds.
+/// The outcome of one call. Times are in seconds.
 #[derive(Clone, Copy)]
 struct Call {
     asked_at: f64,
     answered_at: f64,
-    /// The time of its work, which is 0 if it has not got the lock.
+    /// How long the lock was held, or 0 if it wasn't acquired.
     held_for: f64,
-    /// Whether it has ended with an error other than that the lock is busy.
+    /// Whether the call failed with an error other than `Busy`.
     has_failed: bool,
 }
 
@@ -62,7 +65,7 @@ struct Process {
     calls: Rc<RefCell<Vec<Call>>>,
 }
 
-/// `rng` decides the arrivals and the holds.
+/// Runs the scene. `rng` determines the arrival times and hold times.
 pub(super) async fn measure(scene: Service, rng: Rng) -> Measurement {
     let connection = cloud::connect(&StoreModel::S3.new_bucket(true), false);
     let store = cloud::open_store(&connection, cloud::MAX_IN_FLIGHT).await;
@@ -101,7 +104,7 @@ pub(super) async fn measure(scene: Service, rng: Rng) -> Measurement {
 
 impl Process {
     async fn count_writes_among_releases(&self, reader: &Lock) -> f64 {
-        // Every request takes 0.3 s, so three readers release during each write.
+        // Each round trip takes 0.3 s, so three readers release during every write.
         self.connection.delay_each_way(&HostClock::EXACT, |_| Duration::from_millis(150));
         let holders = (0..60).map(|number| self.call(reader, None, 5.0 + 0.1 * f64::from(number)));
 
@@ -114,7 +117,8 @@ impl Process {
         tokio::join!(join_all(holders), latecomer).1 as f64
     }
 
-    /// Lets callers arrive at random, each in a task of its own, and returns what has become of them.
+    /// Spawns a task for each caller, arriving at random times, and returns the outcomes of their
+    /// calls.
     async fn serve(
         &self,
         lock: &Lock,
@@ -130,14 +134,15 @@ impl Process {
                 sleep(arrival).await;
                 process.call(&lock, timeout, hold).await;
             }));
-            // Independent arrivals have intervals with an exponential distribution.
+            // Poisson arrivals: the intervals are exponentially distributed.
             arrival -= (1.0 - rng.f64()).ln() / rate;
         }
         join_all(tasks).await;
         self.calls.borrow().clone()
     }
 
-    /// Returns the sum of the holds of all tasks, as far as they lie within the scene's duration.
+    /// Runs `tasks` tasks that acquire in a loop. Returns their total hold time, excluding any time
+    /// past `DURATION`.
     async fn keep_asking(&self, lock: &Lock, tasks: usize, mut rng: Rng) -> f64 {
         let work = async |mut rng: Rng| {
             while now() < DURATION {

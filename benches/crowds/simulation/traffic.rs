@@ -1,7 +1,9 @@
-//! Steady traffic instead of one crowd: payments, random arrivals, hand-offs and standbys.
+//! Scenes with steady traffic instead of a single crowd: payments, random arrivals, hand-offs and
+//! standbys.
 //!
-//! Each scene yields one figure. It runs either with the library or with the create/delete lock,
-//! on the store called S3 and with exact dates. Two holders of one name end the program by a panic.
+//! Each scene produces one figure, using either the library or the create/delete lock. The store is
+//! the S3 model, unless a batch scene selects another, and its timestamps are exact. The program
+//! panics if a name ever has two holders.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -21,50 +23,53 @@ use super::service::{self, Service};
 use super::{create_delete, heap};
 use crate::Result;
 
-/// A scene that has not ended after this much virtual time is stuck.
+/// A scene that is still running after this much virtual time is considered stuck.
 const TIME_LIMIT: Duration = Duration::from_secs(4 * 3600);
 
-/// Everything that a measurement depends on, apart from the code.
+/// All the inputs that determine a measurement, apart from the code.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Experiment {
     pub(crate) traffic: Traffic,
     pub(crate) uses_library: bool,
-    /// One request in a hundred takes 1 to 5 s longer.
+    /// Whether one request in a hundred takes an extra 1 to 5 s.
     pub(crate) has_stalls: bool,
     pub(crate) seed: u64,
 }
 
-/// What the processes do, and which figure results. Times are in seconds.
+/// A workload, and the figure that it measures. Times are in seconds.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Traffic {
-    /// The 99th percentile of the time of `once` on a new key, in one process with 20 tasks.
+    /// The 99th percentile latency of `once` on a new key, in one process with 20 tasks.
     Payments,
-    /// The same, with a new process for each key.
+    /// Like `Payments`, but with a new process for each key.
     FirstPayments,
-    /// The keys that one process with 1,000 tasks gets through in a second.
+    /// Keys completed per second by one process with 1,000 tasks.
     Throughput { max_in_flight: usize },
-    /// The time until processes that start together have all had one lock, for no time.
+    /// The time for processes that start together to each acquire and immediately release the same
+    /// lock.
     Crowd { processes: usize },
-    /// The mean wait of new processes that come to one lock at random. `load` is the share of the
-    /// time that their work takes.
+    /// The mean wait of new processes that arrive at one lock at random. `load` is the fraction of
+    /// time taken up by their work.
     Arrivals { load: f64, holds: Holds },
-    /// The mean wait of processes that keep locking the same names with `lock_all`, for 0.2 s.
+    /// The mean wait of processes that repeatedly lock the same names with `lock_all`, holding them
+    /// for 0.2 s.
     ManyNames { processes: usize, names: usize, turns: usize },
-    /// The mean time from the end of a holder's work until its only waiter has the lock.
+    /// The mean time from the end of a holder's work until the only waiter has the lock.
     HandOff { holds: Holds },
-    /// The mean time from the end of a payment until the other callers of its key have the result.
+    /// The mean time from the end of a payment until duplicate callers with the same key get the
+    /// result.
     Duplicates { keys: usize, duplicates: usize, holds: Holds },
-    /// The dollars that a standby of `leaselock elect` costs in 1,000 hours.
+    /// The cost of running a `leaselock elect` standby for 1,000 hours, in dollars.
     Standby,
-    /// The bytes of heap for each held lease.
+    /// Heap bytes per held lease.
     HeldLeases,
-    /// A figure of a [batch](super::batch) of `each`.
+    /// One of the `each` [batch](super::batch) scenes.
     Batch(Batch),
-    /// A figure of a [service](super::service) with many tasks in one lock.
+    /// One of the [service](super::service) scenes, in which many tasks share one lock.
     Service(Service),
 }
 
-/// The range of the time for which a holder works. Its logarithm is evenly distributed.
+/// A range of hold times, sampled from a log-uniform distribution.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Holds {
     pub(crate) shortest: f64,
@@ -77,7 +82,8 @@ impl Holds {
     }
 }
 
-/// Runs the experiment. A program can do so only once, because virtual time has one global origin.
+/// Runs the experiment. Call this only once per program run, because virtual time has a single
+/// global origin.
 pub(crate) fn measure(experiment: Experiment) -> Result<Measurement> {
     if let Traffic::HeldLeases = experiment.traffic {
         return Ok(Measurement { figure: heap::bytes_of_each_lease()?, ..Measurement::default() });
@@ -87,7 +93,8 @@ pub(crate) fn measure(experiment: Experiment) -> Result<Measurement> {
     if let Traffic::Batch(scene) = experiment.traffic {
         return Ok(clock::block_on(batch::measure(scene)));
     }
-    // The arrivals and holds have their own random numbers, so that all locks meet the same ones.
+    // Use a separate RNG for arrivals and hold times, so that every lock implementation gets the
+    // same workload.
     let rng = Rng::with_seed(!experiment.seed);
     if let Traffic::Service(scene) = experiment.traffic {
         return Ok(clock::block_on(service::measure(scene, rng)));
@@ -109,9 +116,9 @@ pub(crate) fn measure(experiment: Experiment) -> Result<Measurement> {
 struct World {
     experiment: Experiment,
     bucket: Bucket,
-    /// Those of all processes so far.
+    /// The connections of all processes started so far.
     connections: RefCell<Vec<Bucket>>,
-    /// The names under which somebody works, and the keys that have been paid.
+    /// Names that are currently being worked on, and keys that have been paid.
     busy_names: RefCell<BTreeSet<String>>,
     calls: Cell<usize>,
     failures: Cell<usize>,
@@ -171,7 +178,7 @@ impl World {
         let mut arrival = 0.0;
         let mut visits = Vec::new();
         for hold in holds {
-            // Independent arrivals have intervals with an exponential distribution.
+            // Poisson arrivals: the intervals are exponentially distributed.
             arrival -= mean_interval * (1.0 - rng.f64()).ln();
             visits.push(async move {
                 sleep(arrival).await;
@@ -233,7 +240,7 @@ impl World {
         mean(&delays)
     }
 
-    /// Counts the requests of two standbys, after two minutes in which the election settles.
+    /// Counts the requests of two standbys, after giving the election two minutes to settle.
     async fn standbys(&self) -> Measurement {
         const STANDBYS: usize = 2;
         const MINUTES: usize = 30;
@@ -259,7 +266,7 @@ impl World {
         Measurement { figure: minute.price() * 60.0 * 1000.0, ..minute }
     }
 
-    /// Lets a new process hold the lock once. Returns when its work began.
+    /// Starts a new process that holds the lock once. Returns the time at which its work began.
     async fn visit(&self, name: &str, hold: f64) -> f64 {
         let process = self.start().await;
         let began_at = process.hold(name, hold).await;
@@ -282,7 +289,8 @@ impl World {
         Process { world: self, connection, store }
     }
 
-    /// Works under these names, and checks that nobody else does. Returns when the work began.
+    /// Simulates work under `names`, and asserts that they have no other holder. Returns the time
+    /// at which the work began.
     async fn work(&self, names: &[String], hold: f64) -> f64 {
         let began_at = now();
         for name in names {
@@ -295,7 +303,7 @@ impl World {
         began_at
     }
 
-    /// The failures, and the requests of all processes divided by `parts`.
+    /// Returns the failure count, and the request totals of all processes divided by `parts`.
     fn costs(&self, parts: usize) -> Measurement {
         let each = |count: fn(&Counts) -> u64| {
             let total: u64 = self.connections.borrow().iter().map(|it| count(&it.counts())).sum();
@@ -319,7 +327,7 @@ impl World {
     }
 }
 
-/// A process on a host of its own. Without a `store`, it uses the create/delete lock.
+/// A simulated process on its own host. If `store` is `None`, it uses the create/delete lock.
 struct Process<'a> {
     world: &'a World,
     connection: Bucket,
@@ -327,7 +335,8 @@ struct Process<'a> {
 }
 
 impl Process<'_> {
-    /// Acquires the lock, works and releases it. Returns when the work began, or the call failed.
+    /// Acquires the lock, works and releases it. Returns the time at which the work began or the
+    /// acquisition failed.
     async fn hold(&self, name: &str, hold: f64) -> f64 {
         let names = [name.to_owned()];
         let Some(store) = &self.store else {
@@ -341,7 +350,7 @@ impl Process<'_> {
         began_at
     }
 
-    /// The same with `lock_all`.
+    /// Like `hold`, but uses `lock_all`.
     async fn hold_all(&self, names: &[String], hold: f64) -> f64 {
         let Some(store) = &self.store else {
             return self.hold_by_creation(names, hold).await;
@@ -355,7 +364,7 @@ impl Process<'_> {
     }
 
     async fn hold_by_creation(&self, names: &[String], hold: f64) -> f64 {
-        // In order, as the simplest way to avoid a deadlock.
+        // Acquire in order, which is the simplest way to avoid deadlock.
         for name in names {
             create_delete::acquire(&self.connection, name).await;
         }
@@ -365,7 +374,7 @@ impl Process<'_> {
         began_at
     }
 
-    /// Does the work, unless another call with this key has done it.
+    /// Runs `work`, unless another call with the same key has already done so.
     async fn pay(&self, key: &str, work: impl Future<Output = ()>) {
         let payment = async {
             let is_new = self.world.busy_names.borrow_mut().insert(key.to_owned());
@@ -383,14 +392,14 @@ impl Process<'_> {
         self.world.count_call(store.once(key).run(work).await);
     }
 
-    /// Returns how long a payment takes whose work takes no time.
+    /// Returns the latency of a payment whose work is instantaneous.
     async fn time_payment(&self, key: &str) -> f64 {
         let asked_at = now();
         self.pay(key, async {}).await;
         now() - asked_at
     }
 
-    /// Waits as `leaselock elect` does, until this process is the leader.
+    /// Waits until this process is the leader, in the same way as `leaselock elect`.
     async fn campaign(&self) -> Option<LockGuard> {
         let Some(store) = &self.store else {
             create_delete::acquire(&self.connection, "x").await;
@@ -400,7 +409,7 @@ impl Process<'_> {
         Some(lock.acquire().await.expect("the store is healthy"))
     }
 
-    /// Waits for the requests that the library sends in the background, so that they count too.
+    /// Waits for the library's background requests, so that they are counted too.
     async fn exit(self) {
         if let Some(store) = &self.store {
             store.shutdown().await;
@@ -408,7 +417,7 @@ impl Process<'_> {
     }
 }
 
-/// Lets `tasks` tasks make one call for each of `keys` new keys, and collects what the calls return.
+/// Makes one call for each of `keys` new keys, spread over `tasks` tasks, and collects the results.
 async fn share_out(keys: usize, tasks: usize, call: impl AsyncFn(&str) -> f64) -> Vec<f64> {
     let next_key = Cell::new(0);
     let task = async || {

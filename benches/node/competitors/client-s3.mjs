@@ -1,4 +1,4 @@
-// The simplest lock on a bucket. It has no lease, so a holder that crashes keeps it forever.
+// The simplest possible lock on a bucket. There is no lease, so a holder that crashes keeps the lock forever.
 import { DeleteObjectCommand, PutObjectCommand, S3Client } from "@aws-sdk/client-s3";
 
 const client = new S3Client({ forcePathStyle: true });

@@ -1,5 +1,5 @@
-//! The requests that any lock on a store needs: a conditional write to acquire it, another to release
-//! it, and a read first if the object is new to this process.
+//! Sends only the requests that any lock on an object store needs: one conditional write to
+//! acquire, another to release, and an initial read if this process hasn't seen the object before.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,7 +19,7 @@ pub struct Baseline(Arc<Objects>);
 
 struct Objects {
     objects: Arc<dyn ObjectStore>,
-    /// The latest version of each object, and how often it was held.
+    /// The latest version of each object, and how many times it has been held.
     known: Mutex<HashMap<Path, (UpdateVersion, usize)>>,
     requests: AtomicU64,
 }
@@ -52,7 +52,7 @@ impl Objects {
         }
     }
 
-    /// Writes as many bytes as the record of a lock that was held `held` times.
+    /// Writes an object the size of the record of a lock that has been held `held` times.
     async fn put(&self, key: &Path, mode: PutMode, held: usize) -> Result<UpdateVersion> {
         self.requests.fetch_add(1, Ordering::Relaxed);
         let options = PutOptions { mode, ..PutOptions::default() };

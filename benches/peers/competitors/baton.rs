@@ -1,5 +1,5 @@
-//! No lock: each process writes whose turn is next. Its rate is what one write per turn and one read after
-//! another allow.
+//! Not a lock: the processes pass a baton, each writing which process goes next. This shows the
+//! rate that is achievable with one write per turn and back-to-back reads.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::test_store::TestStore;
 
 pub struct Baton {
     objects: Arc<dyn ObjectStore>,
-    /// The number of this process, from 0.
+    /// The index of this process, starting from 0.
     rank: u32,
     processes: u32,
 }
@@ -26,7 +26,8 @@ struct Turn {
 }
 
 impl Baton {
-    /// `PEERS_RANK` is `3/8` for the process with rank 3 of 8.
+    /// Opens the store, and reads this process's rank from `PEERS_RANK`, where `3/8` means rank 3
+    /// of 8.
     pub fn open(store: &TestStore) -> Result<Self> {
         let rank = std::env::var("PEERS_RANK").context("PEERS_RANK")?;
         let (rank, processes) = rank.split_once('/').context("PEERS_RANK")?;
@@ -34,7 +35,7 @@ impl Baton {
         Ok(Self { objects: store.objects()?, rank, processes })
     }
 
-    /// The rank of the process whose turn it is. The first process to ask begins.
+    /// Returns the rank of the process whose turn it is. The first process to ask goes first.
     async fn turn(&self, key: &Path) -> Result<u32> {
         match self.objects.get(key).await {
             Ok(turn) => return Ok(std::str::from_utf8(&turn.bytes().await?)?.parse()?),
@@ -62,8 +63,9 @@ impl LockClient for Baton {
                 let next = (self.rank + 1) % self.processes;
                 return Ok(Box::new(Turn { objects: Arc::clone(&self.objects), key, next }));
             }
-            // The next process reads without a pause. The others pause for less than the turns before theirs,
-            // which take a round trip each. Without the random part, each read could just miss its write.
+            // The process that is next in line polls continuously. The others sleep for less than
+            // the turns ahead of them will take, at one round trip per turn. Without jitter, every
+            // read could just miss the write that it's waiting for.
             let longest = clock::since(began) * (ahead - 1);
             tokio::time::sleep(longest.mul_f64(fastrand::f64())).await;
         }

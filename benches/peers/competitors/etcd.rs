@@ -1,4 +1,4 @@
-//! etcd: a lease that is renewed, and the lock service of its API, which queues the waiters.
+//! An etcd lock, using a kept-alive lease and etcd's lock service, which queues waiters.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::lock_client::{HeldLock, LockClient};
 pub struct Etcd {
     client: Client,
     ttl: Duration,
-    /// Leases without a lock. For etcd a lease is one contender, so tasks cannot share it.
+    /// A pool of unused leases. etcd treats each lease as one contender, so tasks can't share one.
     idle: Arc<Mutex<Vec<Lease>>>,
 }
 

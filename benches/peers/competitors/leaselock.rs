@@ -1,4 +1,4 @@
-//! leaselock itself.
+//! The `LockClient` implementation for leaselock.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,12 +16,12 @@ use crate::lock_client::{HeldLock, LockClient};
 use crate::requests::Requests;
 use crate::test_store::TestStore;
 
-/// How a contender gets a lock that is held.
+/// How a contender waits for a busy lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waiting {
-    /// It polls, and joins the queue after a lost race.
+    /// Poll, and join the queue after losing a race.
     Default,
-    /// It joins the queue at once.
+    /// Join the queue immediately.
     Fair,
 }
 
@@ -78,12 +78,13 @@ impl HeldLock for Held {
     }
 }
 
-/// Counts the requests by the library's own metric, and ignores its other metrics.
+/// A metrics recorder that tracks the library's request counter, and ignores its other metrics.
 #[derive(Clone, Default)]
 struct RequestCounter(Arc<Mutex<BTreeMap<String, Arc<AtomicU64>>>>);
 
 impl RequestCounter {
-    /// The counter of this process. It counts from its first use, so it slows no scenario that needs none.
+    /// Returns the process-wide counter. It's installed on first use, so it doesn't slow down
+    /// scenarios that don't count requests.
     fn installed() -> Self {
         static INSTALLED: OnceLock<RequestCounter> = OnceLock::new();
         let install = || {

@@ -1,5 +1,5 @@
-//! The simplest lock on a store: create an object that does not exist yet, and delete it to unlock.
-//! A crashed holder keeps the lock forever.
+//! The simplest possible lock on an object store: create an object if it doesn't exist, and delete
+//! it to unlock. A crashed holder keeps the lock forever.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use crate::record;
 use crate::requests::Requests;
 use crate::test_store::TestStore;
 
-/// The interval of redis-py.
+/// Matches redis-py's retry interval.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct Naive {
@@ -73,7 +73,7 @@ impl HeldLock for CreatedObject {
     }
 }
 
-/// Whether the store still refused a write after the ten retries of `object_store`.
+/// Whether the store was still throttling a write after `object_store`'s ten retries.
 fn is_throttled(error: &Error) -> bool {
     error.to_string().contains("SlowDown")
 }

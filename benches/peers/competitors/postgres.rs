@@ -1,4 +1,4 @@
-//! PostgreSQL: advisory locks of a session. A session is one contender, so every holder and every
+//! PostgreSQL session-level advisory locks. Each session is one contender, so every holder and
 //! waiter has its own connection.
 
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,7 +11,7 @@ use crate::lock_client::{HeldLock, LockClient};
 
 pub struct Postgres {
     settings: String,
-    /// Connections without a lock.
+    /// A pool of connections that hold no lock.
     idle: Arc<Mutex<Vec<Session>>>,
 }
 
@@ -28,7 +28,7 @@ struct AdvisoryLock {
 }
 
 impl Postgres {
-    /// `settings` is a connection string of libpq.
+    /// Creates a client. `settings` is a libpq connection string.
     pub async fn open(settings: &str) -> Result<Self> {
         Ok(Self { settings: settings.to_owned(), idle: Arc::default() })
     }
@@ -45,7 +45,7 @@ impl Postgres {
 impl Session {
     async fn open(settings: &str) -> Result<Self> {
         let (client, connection) = tokio_postgres::connect(settings, NoTls).await?;
-        // Ends with the client.
+        // This task exits when the client is dropped.
         tokio::spawn(connection);
         let lock = client.prepare("SELECT pg_advisory_lock(hashtextextended($1, 0))").await?;
         let unlock = client.prepare("SELECT pg_advisory_unlock(hashtextextended($1, 0))").await?;

@@ -1,5 +1,6 @@
-//! One Redis: `SET NX PX`, and a script that deletes the key if it still has the holder's value. As in
-//! redis-py's `Lock`, a waiter retries every 100 ms, and a holder does not renew.
+//! A lock on a single Redis server. It acquires with `SET NX PX`, and releases with a script that
+//! deletes the key if it still has the holder's value. As in redis-py's `Lock`, waiters retry every
+//! 100 ms and holders don't renew.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use redis::aio::MultiplexedConnection;
 
 use crate::lock_client::{HeldLock, LockClient};
 
-/// The default of redis-py's `Lock`.
+/// The default retry interval of redis-py's `Lock`.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 const DELETE_IF_OWN: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end";
@@ -59,7 +60,7 @@ pub async fn connect(address: &str) -> Result<MultiplexedConnection> {
     Ok(client.get_multiplexed_async_connection().await?)
 }
 
-/// A value that no other holder writes.
+/// Returns a value that is unique to this holder.
 pub fn unique_value() -> String {
     format!("{}-{:032x}", std::process::id(), fastrand::u128(..))
 }
@@ -81,7 +82,7 @@ pub async fn delete(
     name: &str,
     value: &str,
 ) -> Result<bool> {
-    // Redis receives only the hash of the script, as from the usual client libraries.
+    // Send only the script's hash, as common client libraries do.
     static SCRIPT: std::sync::LazyLock<redis::Script> =
         std::sync::LazyLock::new(|| redis::Script::new(DELETE_IF_OWN));
     let deleted: u64 = SCRIPT.key(name).arg(value).invoke_async(connection).await?;

@@ -1,4 +1,5 @@
-//! Redlock: a majority of independent Redis servers, as in its description and in node-redlock.
+//! Redlock, which locks a majority of independent Redis servers. This follows the published
+//! algorithm and node-redlock.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use super::redis::{connect, delete, set, unique_value};
 use crate::clock;
 use crate::lock_client::{HeldLock, LockClient};
 
-/// The defaults of node-redlock: 200 ms, with a jitter of 100 ms.
+/// Matches node-redlock's defaults: 200 ms, with 100 ms of jitter.
 const RETRY_DELAY_MILLIS: std::ops::RangeInclusive<u64> = 100..=300;
 
 pub struct Redlock {
@@ -26,13 +27,14 @@ struct Majority {
 }
 
 impl Redlock {
-    /// `addresses` has commas between the servers.
+    /// Connects to every server in the comma-separated `addresses`.
     pub async fn open(addresses: &str, ttl: Duration) -> Result<Self> {
         let connections = try_join_all(addresses.split(',').map(connect)).await?;
         Ok(Self { connections, ttl })
     }
 
-    /// How long a majority is certain to hold the lock, measured from before the first request.
+    /// Returns how long the lock is guaranteed to be held on a majority, measured from just before
+    /// the first request.
     fn validity(&self) -> Duration {
         let drift = self.ttl / 100 + Duration::from_millis(2);
         self.ttl.saturating_sub(drift)
@@ -40,7 +42,8 @@ impl Redlock {
 }
 
 impl Majority {
-    /// Sets the key on all servers at once, and returns how many accepted. An error is a refusal.
+    /// Sets the key on all servers concurrently, and returns how many accepted it. Errors count as
+    /// refusals.
     async fn acquire(&mut self, ttl: Duration) -> usize {
         let (name, value) = (&self.name, &self.value);
         let answers = join_all(self.connections.iter_mut().map(|one| set(one, name, value, ttl)));

@@ -1,4 +1,5 @@
-//! ZooKeeper: the recipe with ephemeral sequential nodes. Each waiter watches the node before its own.
+//! ZooKeeper's lock recipe, using ephemeral sequential nodes. Each waiter watches its predecessor's
+//! node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +33,8 @@ impl LockClient for ZooKeeper {
         let options = LockOptions::new(Acls::anyone_all()).with_ancestor_options(above)?;
         let node = self.0.lock(prefix, b"", options).await?;
         let path = node.lock_path().to_owned();
-        // Its drop would delete the node in the background, and `unlock` could not wait for that.
+        // Dropping `node` would delete it in the background, and `unlock` couldn't wait for the
+        // deletion.
         std::mem::forget(node);
         Ok(Box::new(Node { client: Arc::clone(&self.0), path }))
     }

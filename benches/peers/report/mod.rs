@@ -1,4 +1,4 @@
-//! The report. It needs only the results file.
+//! Generates the report, using only the results file.
 
 mod prose;
 mod summary;
@@ -15,7 +15,8 @@ use summary::Summary;
 const BEGIN: &str = "<!-- benches/run.sh writes from here -->";
 const END: &str = "<!-- benches/run.sh writes up to here -->";
 
-/// Prints the tables, and replaces the text between the marks in the `performance.md` of `directory`.
+/// Prints the tables, and replaces the text between the `BEGIN` and `END` markers in
+/// `performance.md` in `directory`.
 pub fn write(results: &Results, directory: &Path) -> Result<()> {
     let summary = Summary { results };
     let mut parts = vec![prose::introduction(&results.about)];

@@ -1,4 +1,4 @@
-//! The sentences of the report, and its table of failures.
+//! The report's introduction and its table of failures.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use super::table::{Table, number};
 use crate::competitor::Competitor;
 use crate::results::{About, Failure, Results};
 
-/// The versions that the report names. Those of the emulators are in `docs/operate/stores.md`.
+/// The software whose versions the report lists. Emulator versions are in `docs/operate/stores.md`.
 const VERSIONS: [(&str, &str); 5] = [
     ("etcd", "etcd"),
     ("postgresql", "PostgreSQL"),
@@ -22,7 +22,7 @@ pub fn introduction(about: &About) -> String {
     let versions: Vec<String> = VERSIONS
         .iter()
         .filter_map(|(key, name)| {
-            // Without the revision of the package.
+            // Strip the package revision.
             let version = about.versions.get(*key)?.split([' ', '-']).next()?;
             Some(format!("{name} {version}"))
         })
@@ -74,14 +74,14 @@ pub fn failures(results: &Results) -> Option<String> {
             "all" => "everything".to_owned(),
             scenario => format!("{scenario}, {}", failure.case),
         };
-        // Some errors repeat the text of each of their causes.
+        // Truncate the message, because some errors repeat the text of each of their causes.
         let error: String = failure.error.replace(['|', '\n'], " ").chars().take(140).collect();
         table.row([competitor, scenario, times.to_string(), error]);
     }
     table.markdown()
 }
 
-/// Breaks the lines as the other text of the page.
+/// Word-wraps `text` to match the rest of the page.
 pub fn wrapped(text: &str) -> String {
     const WIDTH: usize = 110;
     let mut lines = vec![String::new()];

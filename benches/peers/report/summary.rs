@@ -1,4 +1,4 @@
-//! Results, summarised over the rounds of a run.
+//! Summarises results across the rounds of a run.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ impl Summary<'_> {
         self.of_case(scenario, case).filter(move |one| one.competitor == competitor)
     }
 
-    /// The competitors with results in this case, leaselock first.
+    /// Returns the competitors that have results for this case, with leaselock first.
     pub fn competitors(&self, scenario: &str, case: &str) -> Vec<Competitor> {
         let mut competitors: Vec<Competitor> = Vec::new();
         for competitor in self.of_case(scenario, case).filter_map(|one| one.competitor.parse().ok())
@@ -62,7 +62,7 @@ impl Summary<'_> {
             .collect()
     }
 
-    /// The median of a figure over all rounds.
+    /// Returns the median of a figure across all rounds.
     pub fn figure(
         &self,
         scenario: &str,
@@ -75,7 +75,7 @@ impl Summary<'_> {
         (!values.is_empty()).then(|| median(&values))
     }
 
-    /// The ratio of two competitors in each round, and the median of these ratios.
+    /// Computes the ratio of two competitors' figures in each round, and returns the median ratio.
     pub fn ratio(
         &self,
         scenario: &str,
@@ -92,7 +92,7 @@ impl Summary<'_> {
         (!ratios.is_empty()).then(|| median(&ratios))
     }
 
-    /// A percentile of the single values of all rounds.
+    /// Returns a percentile of the individual samples, pooled across all rounds.
     pub fn percentile(
         &self,
         scenario: &str,
@@ -116,7 +116,7 @@ fn position(store: Option<&TestStore>) -> (u64, usize) {
     }
 }
 
-/// The name of a competitor in the report.
+/// Returns a competitor's display name for the report.
 pub fn label(competitor: &Competitor) -> String {
     let name = kind_name(competitor.kind);
     let store = competitor.store.as_ref();
@@ -138,7 +138,7 @@ pub fn kind_name(kind: Kind) -> &'static str {
     }
 }
 
-/// The name of a store in the report.
+/// Returns a store's display name for the report.
 pub fn store_name(store: &TestStore) -> String {
     match store {
         TestStore::Memory => "memory".to_owned(),

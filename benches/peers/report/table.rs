@@ -1,4 +1,4 @@
-//! A table in Markdown.
+//! Formats Markdown tables and the numbers in them.
 
 pub struct Table {
     head: Vec<String>,
@@ -14,7 +14,7 @@ impl Table {
         self.rows.push(cells.into_iter().collect());
     }
 
-    /// `None` without rows.
+    /// Renders the table, or returns `None` if it has no rows.
     pub fn markdown(&self) -> Option<String> {
         if self.rows.is_empty() {
             return None;
@@ -27,7 +27,7 @@ impl Table {
     }
 }
 
-/// Three significant digits, or a dash.
+/// Formats `value` with about three significant digits, or as a dash if it's `None`.
 pub fn number(value: Option<f64>) -> String {
     match value {
         None => "–".to_owned(),

@@ -1,4 +1,4 @@
-//! The tables of the report.
+//! Builds the report's tables.
 
 use super::prose::wrapped;
 use super::summary::{Summary, kind_name, label, store_name};
@@ -6,8 +6,8 @@ use super::table::{Table, number, ratio};
 use crate::competitor::{Competitor, Kind};
 use crate::test_store::TestStore;
 
-/// A section for each table that has results: a heading, the paragraphs that explain the table, and
-/// the table.
+/// Renders a section for each table that has results. A section consists of a heading, explanatory
+/// paragraphs and the table.
 pub fn all(summary: &Summary<'_>) -> Vec<String> {
     let sections = [
         ("leaselock compared with lock servers", COMPETITORS, competitors(summary)),
@@ -200,7 +200,7 @@ fn held(summary: &Summary<'_>) -> Table {
     cases(summary, "held", title, ["bytes_each", "requests_per_s"])
 }
 
-/// A row for each case of a scenario that measures only leaselock.
+/// Builds a table with one row per case, for a scenario that measures only leaselock.
 fn cases(summary: &Summary<'_>, scenario: &str, title: &str, figures: [&str; 2]) -> Table {
     let mut table = Table::new([title, "leaselock"]);
     for case in summary.cases(scenario) {

@@ -1,4 +1,4 @@
-//! Processes that contend for one lock on a high-latency store.
+//! Measures processes that contend for one lock on a high-latency store.
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ const KINDS: [Kind; 4] = [Kind::Leaselock, Kind::Fair, Kind::Naive, Kind::Baton]
 /// A high-latency store.
 struct Cloud {
     name: &'static str,
-    /// The name of its proxy in `benches/run.sh`.
+    /// The name that `benches/run.sh` gives this store's proxy.
     proxy: &'static str,
-    /// How many times the usual window it needs.
+    /// How long to measure this store, as a multiple of `Plan::cloud_window`.
     windows: u32,
 }
 

@@ -1,5 +1,5 @@
-//! Cycles of acquire and release on free locks: *warm* with a lock that this process used before, *cold*
-//! with a new lock each time.
+//! Measures uncontended acquire/release cycles. *Warm* cycles reuse a lock that this process has
+//! used before, and *cold* cycles use a new lock each time.
 
 use std::sync::Arc;
 
@@ -37,14 +37,16 @@ pub async fn run(run: &mut Run) {
     }
 }
 
-/// Connects, and acquires a lock once: leaselock checks its store before the first lock.
+/// Connects and runs one cycle, because leaselock runs the store check before its first
+/// acquisition.
 pub async fn open_and_check(competitor: &Competitor) -> Result<Arc<dyn LockClient>> {
     let client = competitor.open(TTL).await?;
     client.lock(&format!("ready/{}", fastrand::u64(..))).await?.unlock().await?;
     Ok(client)
 }
 
-/// Acquires and releases each lock. If all names are equal, the first cycle does not count.
+/// Acquires and releases each lock in `names`. If the names are all the same, the first cycle is a
+/// warm-up and isn't counted.
 pub async fn cycles(
     client: &dyn LockClient,
     names: impl Iterator<Item = String>,

@@ -1,4 +1,5 @@
-//! The time from just before one process releases the lock until a waiting process has acquired it.
+//! Measures the time from just before one process releases a lock until a waiting process acquires
+//! it.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use crate::competitor::Competitor;
 use crate::run::{Outcome, Run, TTL, rotated};
 use crate::worker::{Command, Worker};
 
-/// How long the lock is held before each hand-off, on average.
+/// The mean hold time before each hand-off.
 const HOLD: Duration = Duration::from_millis(200);
 
 pub async fn run(run: &mut Run) {
@@ -30,7 +31,7 @@ pub async fn measure(competitor: &Competitor, name: &str, handoffs: usize) -> Re
     holder.locked().await?;
     let mut samples = Vec::new();
     for _ in 0..handoffs {
-        // Without a jitter, the hold could match the fixed interval of a polling waiter.
+        // Add jitter, or the hold time could line up with a waiter's fixed polling interval.
         let hold = HOLD.mul_f64(0.75 + 0.5 * fastrand::f64());
         samples.push(hand_off(&mut holder, &mut waiter, name, hold).await?);
         std::mem::swap(&mut holder, &mut waiter);
@@ -40,7 +41,7 @@ pub async fn measure(competitor: &Competitor, name: &str, handoffs: usize) -> Re
     Ok(Outcome { samples, ..Outcome::default() })
 }
 
-/// Returns milliseconds. The waiter begins to wait at the start of `hold`.
+/// Times one hand-off, in milliseconds. The waiter starts waiting `hold` before the release.
 async fn hand_off(
     holder: &mut Worker,
     waiter: &mut Worker,

@@ -1,4 +1,4 @@
-//! Ten thousand locks of one process.
+//! Measures the cost of holding ten thousand locks in one process.
 
 use anyhow::{Result, bail};
 
@@ -15,7 +15,7 @@ pub async fn run(run: &mut Run) {
     if !run.includes(&competitor) {
         return;
     }
-    // In parallel: this measures memory and counts, not speed.
+    // These can run concurrently, because we're measuring memory and request counts, not speed.
     let measured = tokio::try_join!(
         measure(&competitor, HeldBy::Leases, &run.plan),
         measure(&competitor, HeldBy::Records, &run.plan),

@@ -1,4 +1,5 @@
-//! Tasks of one process that take turns with a lock in memory: the library's own time.
+//! Measures the library's own overhead: tasks in one process take turns with a lock in an in-memory
+//! store.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ pub async fn run(run: &mut Run) {
     }
 }
 
-/// The worker's part. It blocks, because it has its own runtime with two threads.
+/// Runs the measurement inside the worker process. This call blocks, because it starts its own
+/// two-thread runtime.
 #[tokio::main(worker_threads = 2)]
 pub async fn measure(tasks: usize, length: Duration) -> Result<Figures> {
     let store = leaselock::open("memory:///").await?;

@@ -1,4 +1,4 @@
-//! The main scenarios again, on a store as distant as a cloud.
+//! Repeats the main scenarios on a store with cloud-like latency.
 
 use anyhow::Result;
 
@@ -10,7 +10,7 @@ use crate::run::{Outcome, Run, TTL, rotated};
 use crate::statistics::percentile;
 use crate::test_store::TestStore;
 
-/// Milliseconds. `benches/run.sh` starts a proxy for each.
+/// Added latencies, in milliseconds. `benches/run.sh` starts a proxy for each.
 const DELAYS: [&str; 3] = ["0", "10", "50"];
 
 pub async fn run(run: &mut Run) {
@@ -48,7 +48,8 @@ async fn measure(run: &mut Run, competitor: &Competitor, round: usize) -> Result
     Ok(())
 }
 
-/// Opens the store for each cycle, like a cron job. Handles share no connections and no knowledge.
+/// Reopens the store for each cycle, as a cron job would. Store handles don't share connections or
+/// cached state.
 async fn first_cycles(competitor: &Competitor, name: &str) -> Result<Outcome> {
     let mut micros = Vec::new();
     for _ in 0..9 {

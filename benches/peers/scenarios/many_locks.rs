@@ -1,4 +1,4 @@
-//! Tasks of one process, each with its own lock.
+//! Measures tasks in one process that each use their own lock.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Tasks of one process that contend for the same lock.
+//! Measures tasks in one process that contend for the same lock.
 
 use std::sync::Arc;
 use std::time::Duration;

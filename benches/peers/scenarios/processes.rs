@@ -1,4 +1,4 @@
-//! Processes that contend for the same lock.
+//! Measures processes that contend for the same lock.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use crate::test_store::TestStore;
 use crate::worker::{Command, Reply, Worker};
 
 const PROCESSES: usize = 8;
-/// All processes begin at the same time. This first part does not count, nor does a quarter of a long window.
+/// The minimum warm-up. All processes start at the same time, so nothing is counted for this long,
+/// or for a quarter of the window's length if that's longer.
 const WARM_UP: Duration = Duration::from_secs(1);
 const HOLD: Duration = Duration::from_millis(5);
 
@@ -71,14 +72,14 @@ async fn contend(
     }
     let mut figures = contention::figures(&contenders, length);
     let acquisitions: usize = contenders.iter().map(|contender| contender.waits.len()).sum();
-    // A proxy also counts the retries below a client.
+    // Prefer the proxy's counts, which include retries made by layers below the client.
     if let Some(requests) = proxied.or(requests) {
         requests.add_to(&mut figures, acquisitions);
     }
     Ok(Outcome { figures, samples: Vec::new() })
 }
 
-/// The requests through `proxy` between two times.
+/// Counts the requests that pass through `proxy` between `from` and `end`.
 async fn proxied_requests(
     proxy: Option<String>,
     from: Nanos,

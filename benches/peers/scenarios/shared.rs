@@ -1,4 +1,4 @@
-//! Many tasks of one process that hold a lock together, on a high-latency store.
+//! Measures many tasks in one process that hold a lock at the same time, on a high-latency store.
 
 use anyhow::{Context, Result};
 use futures::future::try_join_all;
@@ -28,12 +28,13 @@ pub async fn run(run: &mut Run) {
     }
 }
 
-/// The worker's part: the figures of all acquisitions, and those of all releases.
+/// Runs the measurement inside the worker process. Returns one set of figures for all the
+/// acquisitions, and another for all the releases.
 pub async fn measure(store: &TestStore, name: &str, holders: Holders) -> Result<Vec<Figures>> {
     let proxy = store.proxy().context("needs a high-latency store")?;
     let library = Leaselock::open(Waiting::Default, store, TTL).await?;
     let store = library.store();
-    // The first acquisition of a handle also checks the store.
+    // Warm up, because a handle's first acquisition also runs the store check.
     store.lock(format!("{name}-first")).acquire().await?.release().await?;
     let acquisitions = (0..TASKS).map(async |_| match holders {
         Holders::Readers => store.rwlock(name).reader().acquire().await,
@@ -42,13 +43,13 @@ pub async fn measure(store: &TestStore, name: &str, holders: Holders) -> Result<
     let (guards, acquired) = counted(&proxy, try_join_all(acquisitions)).await?;
     let releases = guards.into_iter().map(async |guard| guard.release().await);
     let (outcomes, mut released) = counted(&proxy, try_join_all(releases)).await?;
-    // A release that loses its races until its deadline ends without a confirmation.
+    // A release that keeps losing write races until its deadline ends up unconfirmed.
     let failed = outcomes.iter().filter(|outcome| **outcome != ReleaseOutcome::Released).count();
     released.insert("not_released".to_owned(), failed as f64);
     Ok(vec![acquired, released])
 }
 
-/// The result of `work`, with its time and its requests through `proxy`.
+/// Runs `work`, and returns its result, its duration and the requests that went through `proxy`.
 async fn counted<T>(
     proxy: &str,
     work: impl Future<Output = leaselock::Result<T>>,

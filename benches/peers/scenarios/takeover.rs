@@ -1,4 +1,4 @@
-//! The time from the death of a holder until the next process has acquired its lock.
+//! Measures the time from a holder's death until the next process acquires the lock.
 
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ use crate::competitor::{Competitor, Kind};
 use crate::run::{Outcome, Run};
 use crate::worker::{Command, Worker};
 
-/// ZooKeeper makes 4 s of this: its shortest session timeout is two ticks of 2 s.
+/// ZooKeeper raises this to 4 s, because its minimum session timeout is two ticks of 2 s.
 const TTL: Duration = Duration::from_secs(3);
 
 pub async fn run(run: &mut Run) {
     let mut competitors = run.competitors();
-    // That lock never expires.
+    // The naive lock never expires.
     competitors.retain(|competitor| competitor.kind != Kind::Naive);
     for round in 0..run.plan.takeovers {
         let names: Vec<_> = competitors.iter().map(|_| run.name("takeover")).collect();
-        // In parallel: they only wait, for seconds.
+        // Run these concurrently, since they take seconds and spend that time waiting.
         let takeovers = competitors.iter().zip(&names).map(|(one, name)| measure(one, name));
         for (competitor, outcome) in competitors.iter().zip(join_all(takeovers).await) {
             run.record("takeover", "from the kill", competitor, round, outcome);
@@ -34,7 +34,7 @@ async fn measure(competitor: &Competitor, name: &str) -> Result<Outcome> {
     let mut successor = Worker::start(competitor, TTL).await?;
     successor.send(&lock).await?;
 
-    // A random time, independent of the renewals.
+    // Kill the holder at a random time, independent of its renewal schedule.
     let alive = TTL.mul_f64(0.3 + 0.5 * fastrand::f64());
     tokio::time::sleep(alive).await;
     let killed = holder.kill()?;

@@ -1,5 +1,5 @@
-//! Processes that contend for one lock on a high-latency store whose write limit also counts
-//! refused writes.
+//! Measures processes that contend for one lock on a high-latency store, where rejected writes also
+//! count towards the write rate limit.
 
 use std::time::Duration;
 

@@ -3,7 +3,7 @@ import { createRequire } from "node:module";
 import * as leaselock from "leaselock";
 import * as testing from "leaselock/testing";
 
-// A program that has both kinds of modules must get one copy of each class, and every name in both.
+// A program that mixes ESM and CommonJS must see every export through both, and only one copy of each class.
 const require = createRequire(import.meta.url);
 for (const [path, imported] of Object.entries({ leaselock, "leaselock/testing": testing })) {
   for (const [name, required] of Object.entries(require(path))) assert.equal(imported[name], required, name);

@@ -1,5 +1,5 @@
-// Only the compiler reads this file, both as an ES module and as CommonJS. Each expected error shows that a type has
-// arrived, because `any` would accept the line.
+// This file is type-checked, both as an ES module and as CommonJS, but never run. Each expected error proves that the
+// compiler found a real type, because `any` would accept the line.
 import { BusyError, open } from "leaselock";
 import { FakeStore } from "leaselock/testing";
 
