@@ -276,6 +276,9 @@ class TestRepairs(TwoHostsWithCopyingPrograms):
         self.first.run("bash", "-c", changed(script, r"(--include \S+)", r"\1 --exclude uv.lock"))
 
         expect(self.request("GET", "locks/uv.lock"), b"version = 1\n", "the other program's file")
+        # Restart, as the runbook says. The old store would write from its snapshot for 10 s, and this MinIO lets a
+        # conditional update recreate a deleted object.
+        store = self.open_store()
         expect(store.lock("feed").inspect()["payload"], None, "the payload")
         with store.lock("migrate") as guard, store.semaphore("Zoë 50%", 8):
             expect(guard.previous, None, "the failed hold")

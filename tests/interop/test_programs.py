@@ -186,6 +186,9 @@ class TestRclone(Program):
         self.first.run(*self.sync)
         self.first.run("cp", "-a", "data", "backup")
         self.add_files(self.second, 1)
+        # A plain resync fails if the version that it replaces is less than a second newer.
+        written = (self.second.folder / "data/plan").stat().st_mtime
+        wait_for("a later modification time", lambda: time.time() > written + 1.1)
         self.publish(b"newer")
         self.first.run(*self.sync)
         self.first.run("sh", "-c", f"rm -r data && {restore}")
