@@ -133,8 +133,8 @@ impl Store {
     ///
     /// [Opening a store by URL](open) is cheaper. With your own client, each process runs a
     /// [store check](StoreBuilder::check_preconditions) of about 15 requests. On a new prefix, and
-    /// again once a month, the check takes 700 requests. Every process that starts before the first
-    /// pass is saved pays that cost.
+    /// again once a month, the check takes 700 requests. Every process pays that cost if it starts
+    /// before one of them has passed the check.
     ///
     /// Configure the client with only a few short retries, because the library does its own
     /// retrying. If the client's connections need a runtime, don't block that runtime for longer
@@ -195,9 +195,9 @@ impl Store {
     /// for this store.
     ///
     /// The check takes about 20 requests, on objects in `.leaselock/` at the client's root. The
-    /// first time, and again once a month, it takes 700. Every process that starts before the first
-    /// pass is saved pays that cost. It is cheaper to open a second store by URL and use its
-    /// [`objects`](Self::objects).
+    /// first time, and again once a month, it takes 700. Every process pays that cost if it starts
+    /// before one of them has passed the check. It is cheaper to open a second store by URL and use
+    /// its [`objects`](Self::objects).
     pub fn objects_on(&self, objects: Arc<dyn ObjectStore>) -> Objects {
         let store = open::with_object_store(&self.client.store, objects);
         Objects::new(Arc::clone(&self.client), Arc::new(store))
@@ -608,12 +608,11 @@ impl Store {
     /// Whether the calling code is running under one of the holds in `info`, so that waiting for
     /// that holder would deadlock. Sends no request.
     ///
-    /// This is true inside [`Lock::with`], a `run` or a [`Holding`](crate::Holding), and in a
-    /// program started by `leaselock run`. It isn't true in a task spawned from inside those
-    /// scopes.
+    /// This is true inside [`Lock::with`], a `run` or a [`Holding`](crate::Holding), but not in a
+    /// task spawned from those scopes. It's also true in a program started by `leaselock run`.
     ///
-    /// Call this before polling a lock that was [busy](Error::lock_info). The library's own waits
-    /// fail with [`Deadlock`](ErrorKind::Deadlock) in this situation.
+    /// Call this before polling a lock that was [busy](Error::lock_info). Inside those scopes, the
+    /// library's own waits fail with [`Deadlock`](ErrorKind::Deadlock) if they have no timeout.
     pub fn is_held_by_caller(&self, info: &LockInfo) -> bool {
         let Some(kind) = info.kind else { return false };
         // The token alone isn't enough: after a hand-off, the record's token differs from the
@@ -925,9 +924,9 @@ impl StoreBuilder {
     /// the work only when the [watch](crate::LockGuard::watch) reports that the lease is held
     /// again. There is no timeout, so drop the guard when you have waited long enough.
     ///
-    /// There is one exception. With more than four holders, a reader or a permit is renewed through
-    /// its ticket in the lock's queue. It is still lost if the outage or suspend begins before that
-    /// ticket's first renewal, which is usually a third of the TTL after it began to wait.
+    /// With more than four holders, a reader or a permit is renewed through its ticket in the
+    /// lock's queue. Such a lease is still lost if the outage or suspend begins before the ticket's
+    /// first renewal, which is usually a third of the TTL after the holder began to wait.
     pub fn late_renewals(mut self, on: bool) -> Self {
         self.allows_late_renewals = on;
         self

@@ -17,8 +17,8 @@ spec:
         spec:
           restartPolicy: Never
           serviceAccountName: nightly
-          # Time for the job to stop after SIGTERM, and for leaselock to release the lock. To use this time, a shell script
-          # must either exec its program or be run with options such as --ttl 150s --kill-grace 50s.
+          # Time for the job to stop after SIGTERM, and for leaselock to release the lock. To use this time, a shell
+          # script must either exec its program or be run with options such as --ttl 150s --kill-grace 50s.
           terminationGracePeriodSeconds: 60
           containers:
             - name: nightly

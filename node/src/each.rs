@@ -62,7 +62,7 @@ impl Each {
         Ok(batches.into_iter().map(|batch| Batch { batch: Rc::new(Mutex::new(batch)) }).collect())
     }
 
-    /// Resolves to JSON for a `BatchInfo` or null.
+    /// Resolves to a `BatchInfo` as JSON, which is `"null"` if the batch never started.
     #[napi(catch_unwind)]
     pub fn inspect(&self) -> Call {
         let each = self.each.clone();

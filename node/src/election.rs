@@ -35,7 +35,7 @@ impl Election {
         Lock::of_election(self.election.clone())
     }
 
-    /// Resolves to JSON for the current leader, or for null if there is none.
+    /// Resolves to the current leader as JSON, which is `"null"` if there is none.
     #[napi(catch_unwind)]
     pub fn leader(&self) -> Call {
         let election = self.election.clone();

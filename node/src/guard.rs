@@ -199,7 +199,7 @@ impl Guard {
         self.tokens.clone()
     }
 
-    /// Returns JSON for the previous hold, or for null if there was none.
+    /// Returns the previous hold as JSON, which is `"null"` if there is none.
     #[napi(catch_unwind)]
     pub fn previous(&self) -> napi::Result<String> {
         errors::to_json(&self.previous)

@@ -1,4 +1,4 @@
-//! [`Lock`] wraps everything that can be acquired for a guard in one class.
+//! [`Lock`] is the one class for everything that you acquire to get a guard.
 
 use std::time::Duration;
 

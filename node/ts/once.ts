@@ -92,9 +92,9 @@ export interface Once {
    * If the lease is lost or the call is aborted, `run.signal` tells the work to stop, and the call waits for it to do
    * so. **Even then, work that returns counts as done**, so work that stops early must throw, as `check()` does.
    *
-   * Unless you pass `encode` and `decode`, the result must be plain data, and at most 64 KiB as JSON. Properties that
-   * are `undefined` are omitted, and any other `undefined` is stored as null. The compiler checks the result against
-   * the `Plain` type. See that type for how to write a generic wrapper.
+   * The result must be plain data, unless you pass `encode` and `decode`. Either way, the stored JSON can be at most
+   * 64 KiB. Properties that are `undefined` are omitted, and any other `undefined` is stored as null. The compiler
+   * checks the result against the `Plain` type. See that type for how to write a generic wrapper.
    *
    * If one of the errors below occurs after the work has returned, the error's `result` holds the returned value.
    *

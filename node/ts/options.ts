@@ -88,7 +88,7 @@ export interface ForgetOptions {
   force?: boolean | undefined;
   /** A reason to record in the history, at most 1,024 bytes. */
   reason?: string | undefined;
-  /** Your name for the history, at most 1,024 bytes. Defaults to this process and its host. */
+  /** Who you are, as recorded in the history, at most 1,024 bytes. Defaults to this process and its host. */
   by?: string | undefined;
 }
 

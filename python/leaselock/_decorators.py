@@ -61,7 +61,7 @@ class Decorated:
     def fill(
         self, templates: list[Template], arguments: Any, named: Any, check: Callable[[str], None] | None = None
     ) -> list[str]:
-        """Return the names for one call, by applying `Template.fill` to each."""
+        """Return the names for one call, by filling in each of `templates`."""
         values = self.values(arguments, named)
         doubtful = self._doubtful_parameters(arguments, named)
         for template in templates:
@@ -109,7 +109,7 @@ class Decorated:
         return getattr(self._work, "__name__", repr(self._work))
 
     def _doubtful_parameters(self, arguments: Any, named: Any) -> list[str]:
-        """Return the parameters we'd misread if an inner decorator added one.
+        """Return the parameters we'd misread if a decorator added an argument.
 
         For example, a decorator below ours may insert a session as the first
         argument, so that `pay(7, 500)` calls

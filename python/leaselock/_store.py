@@ -273,8 +273,8 @@ class Store(BaseStore):
           workers, including crashes. Later calls skip the item too, unless they
           have a higher limit or you `forget` its key. A worker whose attempts
           are failing leaves an item's last attempt to the other workers.
-          Without a limit, each call that has had successes tries a failed item,
-          which is then left for a later call.
+          Without a limit, a failed item is tried by every call that has had a
+          success, and is then left for a later call.
         - `max_failures`: stop starting items after this many unsuccessful
           attempts in one call. The call then raises `ItemsFailed`.
 
@@ -397,7 +397,7 @@ class Store(BaseStore):
         return wait_async(self._handle().waiters(prefix))
 
     def objects(self, *, allow_padding: bool = False) -> Objects:
-        """Return an `Objects` for reading and writing your own files here.
+        """Return an `Objects` to read and write your own files in this store.
 
         This includes the objects that you write through `Guard.fence`.
 

@@ -72,7 +72,7 @@ def serve(tls):
                 url = self.origin + self.path
                 request = SimpleNamespace(method=self.command, url=url, headers=self.headers, body=body)
                 if "leaselock-hedge" in self.headers:
-                    # A busy host may hedge a request. Rejecting the copy makes the library wait for the original.
+                    # On a busy host, the library may hedge. If we reject the copy, it waits for the original.
                     response = 400, ""
                 else:
                     server.seen.append(request)

@@ -33,8 +33,8 @@ use crate::storage::{OnAbsence, Priority};
 /// value is a judgment call that balances this against the cost of a spawn.
 const ACTIONS_PER_TASK: usize = 16;
 
-/// Maximum number of concurrent ticket reads per query. The first waiter behind a crowd (a large
-/// group of holders, all under tickets) has hundreds to read, and the lock makes no progress until
+/// Maximum number of concurrent ticket reads per query. The first waiter behind a crowd (more than
+/// four holders, all under tickets) may have hundreds to read, and the lock makes no progress until
 /// it's done. More would be faster, but each read needs a connection.
 const CONCURRENT_TICKET_READS: usize = 64;
 

@@ -1,6 +1,6 @@
 //! Runs each record's [state machine](proto::machine). The driver supplies the time, performs the
-//! machine's actions, and delivers its events to callers and guards. The machine alone decides what
-//! to write.
+//! machine's actions, and delivers its events to callers and guards. The machine decides what to
+//! write to its record.
 //!
 //! A record has no task of its own. Its machine sits behind a mutex, and whichever thread has an
 //! input for it *drives* it: the thread locks the record, applies the input, collects the resulting

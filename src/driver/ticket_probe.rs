@@ -1,4 +1,4 @@
-//! Checks whether other processes' tickets are still live.
+//! Checks whether other processes' tickets are still alive.
 //!
 //! A ticket is a waiter's place in a lock's queue, and is a lease with its own record. The lock's
 //! record can't show whether a ticket's owner is alive: a waiter has no entry there, and a holder
@@ -18,7 +18,7 @@ use crate::driver::record::RecordHandle;
 use crate::driver::store_time::fetch_store_time;
 use crate::runtime::clock::{BootTime, ClockReading};
 
-/// Checks whether another owner's ticket is live, and ends it if it has expired.
+/// Checks whether another owner's ticket is alive, and ends it if it has expired.
 pub(crate) struct TicketProbe<'a> {
     /// The name of the lock that the owner holds or is waiting for. Only used in messages.
     pub(crate) lock: &'a str,
@@ -127,7 +127,7 @@ impl TicketProbe<'_> {
         }
     }
 
-    /// Returns whether the ticket in `snapshot` has ended, has expired, or may still be live at
+    /// Returns whether the ticket in `snapshot` has ended, has expired, or may still be alive at
     /// `now`.
     fn status(
         &self,
@@ -142,8 +142,8 @@ impl TicketProbe<'_> {
         ticket::status(snapshot.record(), &snapshot.evidence(now, margin, &no_tickets))
     }
 
-    /// Describes a ticket that may be live until `until`. `renewed_by` is when its owner, if alive,
-    /// should have renewed it again, and so when another read becomes worthwhile.
+    /// Describes a ticket that may be alive until `until`. `renewed_by` is when its owner, if
+    /// alive, should have renewed it again, and so when another read becomes worthwhile.
     fn liveness(&self, snapshot: &Snapshot, until: BootTime) -> TicketLiveness {
         // If the entry has no hint, assume the default renewal interval.
         let interval = snapshot.holder().and_then(HolderEntry::renews_in).unwrap_or(self.ttl / 3);

@@ -162,7 +162,7 @@ pub(super) async fn close(lock: &RecordHandle, ticket: &Ticket, deletes: bool) -
         return false;
     }
 
-    // An open ticket blocks the queue, so keep trying until it's about to expire. After its TTL,
+    // An open ticket blocks the queue, so keep trying for almost its full TTL. After its TTL,
     // other processes can tell that it's dead.
     let deadline = store.clock.now().boot.plus(holder_validity(ticket.ttl));
     let timeout = request_allowance(ticket.ttl);

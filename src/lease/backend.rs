@@ -29,7 +29,7 @@ pub(crate) trait LeaseBackend: fmt::Debug + Send + Sync {
     /// The backend needs to know this in two cases:
     ///
     /// - An overdue lease becomes lost only when its guard ends. If it's held under a ticket (its
-    ///   place in the lock's queue), a late renewal may still revive the ticket, which would then
+    ///   place in the lock's queue), a late renewal may still continue the ticket, which would then
     ///   keep the lease's entry alive forever (hazard H36).
     /// - A quorum keeps its remaining members until the work has stopped.
     fn handle_loss(&self) {}

@@ -1,8 +1,9 @@
 //! [`Holding`] tracks which locks the currently running code holds, in order to detect
 //! self-deadlock.
 //!
-//! If work that runs under a lock tries to acquire the same lock, each waits for the other. The
-//! lease is renewed in the background, so even its TTL wouldn't break the deadlock.
+//! If work that runs under a lock tries to acquire the same lock, the acquisition could wait for
+//! the work, which in turn waits for the acquisition. The lease is renewed in the background, so
+//! even its TTL wouldn't break the deadlock.
 //!
 //! We can't track held locks per process, because its tasks are independent, or per acquiring task,
 //! because guards can move. But work awaited inside [`LockGuard::run`](crate::LockGuard::run)

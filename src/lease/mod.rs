@@ -2,9 +2,9 @@
 //!
 //! A successful acquisition returns a [`LockGuard`](guard::LockGuard), which has two parts:
 //!
-//! - Its [`LeaseState`](state::LeaseState) tracks whether the lease is still held. That depends
-//!   only on the clocks, so a lease ends on time even if the store never responds or the renewal
-//!   task hangs.
+//! - Its [`LeaseState`](state::LeaseState) tracks whether the lease is still held. It needs only
+//!   the clocks to answer that, so a lease ends on time even if the store never responds or the
+//!   renewal task hangs.
 //! - Its [`LeaseBackend`](backend::LeaseBackend) performs the operations that need a request to the
 //!   store, such as renewing and releasing, and reports their outcomes to the state.
 //!

@@ -48,7 +48,7 @@ pub struct DetachedLease {
     #[serde(rename = "ttl_ms", serialize_with = "ms")]
     pub ttl: Duration,
     /// When the lease ends, by this host's wall clock. If that clock is set back, this value is too
-    /// late, but the lease in the record still ends on time.
+    /// late, but the lease in the record still ends in time.
     #[serde(rename = "expires_at", serialize_with = "rfc3339_or_null")]
     pub deadline: SystemTime,
 }

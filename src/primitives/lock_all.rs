@@ -453,7 +453,7 @@ impl MultiLockGuard {
         }
     }
 
-    /// Returns when another process began waiting for any of the locks. See
+    /// Returns the time at which another process began waiting for any of the locks. See
     /// [`LockGuard::wanted_since`].
     pub fn wanted_since(&self) -> Option<SystemTime> {
         self.guards.iter().filter_map(LockGuard::wanted_since).min()

@@ -92,7 +92,7 @@ pub(crate) struct RenewArgs {
     /// Set your label [default: user name]
     ///
     /// `renew` does not keep the label or note from `acquire`, so pass both again. This is because
-    /// another job may have the handle by now: if the label still named a job that has ended,
+    /// another job may have the handle by now: if either still named a job that has ended,
     /// --dead-if would free the lock [env: LEASELOCK_OWNER]
     #[arg(long, value_name = "LABEL")]
     pub(crate) owner: Option<String>,

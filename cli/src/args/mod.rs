@@ -226,7 +226,7 @@ pub(crate) enum Command {
     /// renews the lease, and prints each event as a line of JSON.
     ///
     /// Unlike `run`, `hold` cannot stop your work. Your program must stop by itself when it
-    /// receives the `lost` event, or when `hold` closes its stdout.
+    /// receives the `lost` event, or when the stdout of `hold` closes.
     ///
     /// `hold` refuses to run without a configured store, so set --store or LEASELOCK_STORE.
     #[command(after_help = help::short!("hold"), after_long_help = help::long!("hold"))]

@@ -78,8 +78,8 @@ impl StoreSettings {
     ///
     /// The options are included because a nested call that lacked the endpoint, say, would look for
     /// the lock on another server. Secrets are [`WITHHELD`], because the URL may end up in logs. If
-    /// `url` `is_inherited` from `LEASELOCK_STORE`, its own secrets are kept: the child would have
-    /// inherited them in that same variable anyway.
+    /// `url` came from `LEASELOCK_STORE` (`is_inherited`), its own secrets are kept: the child
+    /// would have inherited them in that same variable anyway.
     pub(crate) fn address(&self, url: &str, opened: &str, is_inherited: bool) -> String {
         // Defensive: we can't add options to something that isn't a URL.
         let Ok(mut address) = Url::parse(opened) else { return opened.to_owned() };

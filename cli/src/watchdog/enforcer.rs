@@ -282,7 +282,7 @@ impl Enforcer {
     /// Called when this process gets SIGCONT. The tree may have been stopped along with us.
     ///
     /// When an outer `leaselock run` ends a pause, it resumes only us and leaves us to resume our
-    /// tree, because our own lease may have expired in the meantime.
+    /// tree, because our own lease may have run out in the meantime.
     pub(super) fn on_continued(&mut self) {
         // Pause or kill the tree if a deadline passed while we were stopped.
         self.step();

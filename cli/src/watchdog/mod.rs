@@ -12,11 +12,11 @@
 //!            ◄── FromWatchdog: forked, paused, stopping, ended ───
 //! ```
 //!
-//! The supervisor can't enforce the lease itself, because a lease usually expires precisely when
-//! the supervisor has been frozen or killed. Instead, it tells the watchdog in advance when the
-//! tree must stop, and moves these deadlines after each renewal. The watchdog reads the clocks
-//! itself, so it needs no further message to act. It has to be the child's parent, because only a
-//! parent can learn from the kernel that no descendants are left.
+//! The supervisor can't enforce the lease itself, because a lease usually runs out when the
+//! supervisor has been frozen or killed. Instead, it tells the watchdog in advance when the tree
+//! must stop, and moves these deadlines after each renewal. The watchdog reads the clocks itself,
+//! so it needs no further message to act. It has to be the child's parent, because only a parent
+//! can learn from the kernel that no descendants are left.
 //!
 //! The supervisor and the watchdog each detect the other's death when their pipe closes:
 //!
@@ -58,7 +58,7 @@ pub(crate) mod process_tree;
 pub(crate) mod protocol;
 mod unstoppable;
 
-/// Returns the error for a lease that expired after it was acquired but before the child started.
+/// Returns the error for a lease that ran out after it was acquired but before the child started.
 pub(crate) fn lost_before_start() -> CliError {
     CliError::new(exit::LOST, "the lease was lost before the command could be started")
 }
@@ -229,7 +229,7 @@ impl Watchdog {
     ) -> Result<Enforcer, CliError> {
         // The supervisor checked the lease, but either process may have been frozen since, and the
         // child would then run without the lock until our first step. If only SIGTERM is due, the
-        // lease hasn't expired yet, and that step pauses or terminates the child in time.
+        // lease is still held, and that step pauses or terminates the child in time.
         if deadlines.kill.reached(Timestamp::now()) {
             return Err(lost_before_start());
         }

@@ -150,9 +150,9 @@ impl Directory {
         let object = self.object(location, false)?;
         let failed = |error| file_error(&object.path, error);
 
-        // Sweep first, to remove any version that a frozen creator has staged. Otherwise it could
-        // publish that version after the deletion. The version would keep its old timestamp, so
-        // readers couldn't tell that the creation was applied late.
+        // Sweep first, to remove old versions that frozen creators have staged. Otherwise a creator
+        // could publish its version after the deletion. The version would keep its old timestamp,
+        // so readers couldn't tell that the creation was applied late.
         let parent = object.path.parent().unwrap_or(&self.root.0);
         let now = Staged::clock(parent).map_err(failed)?;
         self.sweep(parent, &now).map_err(failed)?;

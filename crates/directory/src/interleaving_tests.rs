@@ -138,8 +138,7 @@ fn in_every_order(acts: [Act; 2], exists: bool, check: impl Fn([bool; 2], Option
         }
         let is_last = choices.is_empty() || (choices.len() == 1 && acts[0] == acts[1]);
         if is_last {
-            // If both writers do the same thing, the orders in which the second starts are
-            // symmetric.
+            // If both writers do the same thing, it doesn't matter which one starts.
             break;
         }
         choices.last_mut().into_iter().for_each(|last| *last = 1);

@@ -255,7 +255,7 @@ impl DirectoryObject<'_> {
     ) -> io::Result<Option<Tag>> {
         let Some(reference) = observed.reference else {
             // Only a deleted object's versions seem to be left. Wait and list again before removing
-            // them. If the listing is the same, we didn't just miss a reference during a rename,
+            // them. If the listing is the same, we can't have missed a reference during a rename,
             // because each rename comes with a new version.
             std::thread::sleep(PAUSE);
             if self.observe()?.as_ref() == Some(observed) {

@@ -169,9 +169,9 @@ impl GuardHandle {
 
     /// Gives the lease up immediately, and returns a call that releases it.
     ///
-    /// The release only starts when the call is waited for or cancelled, so that operations started
-    /// earlier go first. The outcome is whether the store confirmed the release. With `quietly`,
-    /// the outcome is never a failure.
+    /// The release starts when the call is waited for, so that operations started earlier go first,
+    /// or else when the call is cancelled or dropped. The outcome is whether the store confirmed
+    /// the release. With `quietly`, the outcome is never a failure.
     fn release(&self, quietly: bool) -> Call {
         let (watch, lease) = (self.lease.watch(), self.lease.clone());
         lease.give_up();

@@ -37,8 +37,8 @@ enum AnyLock {
 }
 
 impl AnyLock {
-    /// Returns the underlying `Lock` of a kind that has a single record. Python never triggers this
-    /// for the other kinds.
+    /// Returns the underlying `Lock` of a kind that has a single record. Python never calls a
+    /// method that needs it on the other kinds.
     fn single(&self) -> Lock {
         match self {
             Self::Single(lock) => lock.clone(),

@@ -86,7 +86,7 @@ impl PruneOptions {
         self
     }
 
-    /// Removes the minimum on [`older_than`](Self::older_than). Meant for verifiers, whose requests
+    /// Removes the minimum on [`older_than`](Self::older_than). Meant for verifiers whose requests
     /// are never delayed for that long.
     #[cfg(feature = "__internals")]
     #[doc(hidden)]

@@ -175,8 +175,8 @@ impl Pruner {
         if self.is_listed_as_young(listed) {
             return Ok(PruneOutcome::Kept(KeptReason::Recent));
         }
-        // On this store, a late renewal would recreate a deleted ticket. Only shared holders stay
-        // under their tickets and can send such a renewal (hazard H64).
+        // If an update creates a missing object, a late renewal would recreate a deleted ticket.
+        // Only shared holders stay under their tickets and can send such a renewal (hazard H64).
         if self.check.updates_create && ticket.mode == Mode::Shared {
             return Ok(PruneOutcome::Kept(KeptReason::UnfitStore));
         }

@@ -8,8 +8,7 @@ use proto::types::error::{Error, ErrorKind};
 
 use crate::lease::state::phase::LeasePhase;
 
-/// Returns the error for work that was running when its lease stopped being held, given the lease's
-/// `phase`.
+/// Returns the error for work whose lease isn't held, given the lease's `phase`.
 pub(crate) fn not_held_error(phase: LeasePhase) -> Error {
     match phase {
         LeasePhase::Lost(reason) => lost(&reason),

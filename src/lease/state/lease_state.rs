@@ -81,7 +81,7 @@ pub(crate) struct LeaseState {
     entry: HolderId,
     /// The previous hold, if the record showed one.
     previous: Option<SharedHistoryEntry>,
-    /// For a `once` run, the number of earlier attempts that failed.
+    /// For a `once` run, the number of earlier attempts that were unsuccessful.
     pub(crate) failed_attempts: u32,
     /// `None` for a lease that has no entry of its own.
     pub(crate) occupancy: Option<Occupancy>,
@@ -236,7 +236,7 @@ impl LeaseState {
         Self { entry, previous, ..self }
     }
 
-    /// Sets how many earlier attempts at this `once` run have failed.
+    /// Sets how many earlier attempts at this `once` run were unsuccessful.
     pub(crate) fn after_failed_attempts(self, failed_attempts: u32) -> Self {
         Self { failed_attempts, ..self }
     }

@@ -265,8 +265,8 @@ impl CompositeTask {
 
     /// Releases the remaining members after a loss or a shutdown.
     async fn release_remaining(mut self) {
-        // Mark the lease as lost. These members are still held, so a plain release would tell the
-        // next holder that the work ended normally.
+        // Record the hold as interrupted by default. These members are still held, so a plain
+        // release would tell the next holder that the work ended normally.
         self.state.mark_by_default(Explanation::lease_lost());
         let result = self.release_members(ReleaseKind::after(self.state.explanation())).await;
         tracing::debug!(lock = %self.state.name, ?result, "released the remaining members");

@@ -33,7 +33,8 @@ use leaselock::clock::BootTime;
 
 use crate::recipes::each::settings::Settings;
 
-/// A worker becomes doubtful after this many consecutive failures. Bad items often cause fewer.
+/// A worker becomes doubtful after this many consecutive failures. Shorter streaks are common when
+/// some items are bad.
 const DOUBTFUL_AFTER: u32 = 3;
 
 /// How long the other workers must be idle before this one is deserted. By default, an idle worker

@@ -158,7 +158,7 @@ impl Each {
         self
     }
 
-    /// Stops starting new items once this many attempts have failed in this call.
+    /// Stops starting new items once this call has made this many unsuccessful attempts.
     ///
     /// This is like GNU parallel's `--halt soon,fail=N`. Running items continue, and so do other
     /// calls. The report is then marked as [halted](Report::is_halted).

@@ -66,8 +66,8 @@ impl Credentials {
 
     /// Sets when the credentials expire, according to this host's wall clock.
     ///
-    /// They are refreshed 5 minutes before they expire, or halfway through their lifetime if that
-    /// is less than 10 minutes. Credentials without an expiry time are refreshed every 5 minutes.
+    /// They are refreshed 5 minutes before they expire, or halfway through their lifetime if they
+    /// last less than 10 minutes. Credentials without an expiry time are refreshed every 5 minutes.
     pub fn expires_at(self, time: SystemTime) -> Self {
         Self { expires_at: Some(time), ..self }
     }

@@ -175,8 +175,8 @@ impl RecordStore {
             return Err(fault("a delete of the current version leaves the object"));
         }
 
-        // Otherwise a process that read a record before its deletion could resurrect it with its
-        // old counter.
+        // If updates can create objects, a process that read a record before its deletion could
+        // resurrect it with its old counter.
         if self.does_update_create(&key, &version, self.prune_retry_policy()).await? {
             return Err(fault("an update of a deleted object creates it again"));
         }

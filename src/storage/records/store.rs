@@ -269,8 +269,8 @@ impl RecordStore {
     /// Determines the outcome of a record write whose first attempt ended in `error`.
     ///
     /// Even "precondition failed" may be the response to a duplicate of our own write, so we read
-    /// the record and look for our `nonce`. If it's there, the write was applied. Otherwise we
-    /// could mistake our own entry for another contender's (hazard H1).
+    /// the record and look for our `nonce`. If it's there, the write was applied. Without this
+    /// read, we could mistake our own entry for another contender's (hazard H1).
     pub(super) async fn read_back(
         &self,
         write: &ConditionalWrite<'_>,
@@ -590,8 +590,8 @@ impl RecordStore {
     ///
     /// - A pass verifies the store for this process and, through the cache, for others.
     /// - A proof that the store is unfit does the opposite.
-    /// - Any other failure removes the cached pass, but processes that have already verified the
-    ///   store keep using it.
+    /// - Any other fault of the store removes the cached pass, but processes that have already
+    ///   verified the store keep using it. An outage or a denial changes nothing.
     pub(in crate::storage) async fn diagnose(&self, purpose: Purpose) -> Steps {
         self.verifier.diagnose(&self.transport, purpose).await
     }

@@ -21,8 +21,8 @@ use crate::storage::key;
 use crate::storage::transport::Transport;
 use crate::storage::transport::error::RequestError;
 
-/// The size in bytes of a closed ticket, one that was ended normally. A ticket with a holder is
-/// several times larger.
+/// The size in bytes of a closed ticket, which is equivalent to a deleted one. A ticket with a
+/// holder is several times larger.
 static CLOSED_SIZE: LazyLock<Option<u64>> =
     LazyLock::new(|| Some(Record::closed_ticket().encode().ok()?.len() as u64));
 

@@ -1,9 +1,9 @@
 //! Hedged requests: sends a copy of an unusually slow request, and uses the first clear response.
 //!
 //! A store that normally responds in milliseconds occasionally takes seconds. If the slow request
-//! is a release, or the poll of a waiter that has just been given the lock, it delays the whole
-//! queue. A copy will probably complete at normal speed, long before the original times out. See
-//! Dean and Barroso, "The Tail at Scale" (2013).
+//! is a release, or the poll of a waiter that has been admitted (given the lock), it delays the
+//! whole queue. A copy will probably complete at normal speed, long before the original times out.
+//! See Dean and Barroso, "The Tail at Scale" (2013).
 //!
 //! The copy can only shorten the wait. If it gets no clear response, the original runs to
 //! completion with its own timeout, as if there were no copy. The slower request is dropped but may

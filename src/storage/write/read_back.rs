@@ -86,7 +86,7 @@ impl<'a> Retries<'a> {
         }
     }
 
-    /// Extends the policy's deadline by the time spent on `transfers`.
+    /// Lets the time spent on `transfers` extend the policy's deadline.
     pub(in crate::storage) fn with_transfers(self, transfers: &'a Transfers) -> Self {
         Self { transfers: Some(transfers), ..self }
     }

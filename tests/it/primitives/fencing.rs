@@ -403,7 +403,7 @@ async fn plain_upload_is_blamed_on_another_program(test_store: TestStore) {
     assert_blames_another_program(&test_store, &error);
 }
 
-/// Asserts that `error` blames another program. A plain `Conflict` is only possible where requests
+/// Asserts that `error` blames another program. A plain `Conflict` is only accepted where requests
 /// can't be duplicated, because only there is a rejection conclusive.
 #[track_caller]
 fn assert_blames_another_program(test_store: &TestStore, error: &Error) {

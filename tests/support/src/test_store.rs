@@ -29,7 +29,7 @@ impl TestStore {
     /// Creates a fresh prefix on `backend`.
     ///
     /// # Panics
-    /// Panics if the backend's emulator isn't running.
+    /// Panics if the environment variable with the backend's URL isn't set.
     #[track_caller]
     pub fn on(backend: Backend) -> Self {
         let url = if backend == Backend::Memory { None } else { Some(backend.fresh_url()) };

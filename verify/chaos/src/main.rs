@@ -2,7 +2,7 @@
 //!
 //! On each store, many `leaselock run` processes contend for a few locks. Each *run* consists of a
 //! *wrapper* (the CLI process), its watchdog, and a *worker* (its child). This program kills and
-//! freezes all three, skews their clocks, disrupts the network and restarts the emulators.
+//! freezes all three, skews the CLI's clocks, disrupts the network and restarts the emulators.
 //! Meanwhile, [pruners](pruner) delete the records that aren't in use.
 //!
 //! Workers report to a checker, which accepts or refuses work based on its fencing token and
@@ -248,7 +248,7 @@ impl Chaos {
                 // This is the only fault that the mutated parts protect against.
                 Some(_) => &[ProcessFault::FreezeWrapper],
             },
-            // Even a short test gets one restart, and a long test gets only a few.
+            // Even a short test gets a restart, and a long test gets only about one a minute.
             restarts: (time * 2 / 3).min(Duration::from_secs(60)),
         };
         let directors: Vec<_> = setups.iter().map(director).collect();

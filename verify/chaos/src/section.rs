@@ -431,8 +431,8 @@ impl Section {
             crash.bound += bound;
         }
 
-        // Only time exclusive holders. While there's spare capacity, no other worker waits for this
-        // one.
+        // Measure the wait only after an exclusive holder's crash. While there's spare capacity, no
+        // other worker waits for this one.
         let inside = self.inside.get(&user).filter(|inside| inside.token == self.largest);
         if let Some(inside) = inside.filter(|inside| self.is_exclusive(inside.permits)) {
             self.crash = Some(Crash { token: inside.token, at, bound, calm });

@@ -140,8 +140,8 @@ fn fork_workers(count: usize, item_count: usize, relay: Option<Relay>) -> io::Re
     // If the items were typed in, stdin is a terminal, and the children would compete for it.
     dup2_stdin(File::open("/dev/null")?)?;
 
-    // Raise the open file limit by three pipes per worker. If that fails, we'll get an error later,
-    // when we run out of file descriptors.
+    // We keep three pipes per worker, so raise the open file limit. If that fails, we'll get an
+    // error later if we run out of file descriptors.
     let (open_files, most_files) = getrlimit(Resource::RLIMIT_NOFILE)?;
     let needed = open_files.saturating_add(3 * count as u64).min(most_files);
     let _ = setrlimit(Resource::RLIMIT_NOFILE, needed, most_files);

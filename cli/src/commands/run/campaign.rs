@@ -86,8 +86,8 @@ impl Campaign<'_> {
             }
             self.job.inform("the lease was lost: campaigning again");
 
-            // Reset the outcome, so that the report doesn't show this term's if the next term ends
-            // in an error.
+            // Reset the outcome. If the next term ends in an error, the report must not show this
+            // term's outcome.
             self.summary.report.set_outcome(RunOutcome::Failed);
         };
 
@@ -199,7 +199,7 @@ impl Campaign<'_> {
             };
 
             match outcome {
-                // This process was frozen after acquiring the lease, which has since expired. No
+                // This process was frozen after acquiring the lease, which has since run out. No
                 // work was done under it, so retry with the same timeout instead of failing.
                 AcquireOutcome::Acquired(guard) if !guard.is_held() => {
                     self.term().release(guard, WorkEnd::Succeeded).await;

@@ -35,8 +35,8 @@ const LONGEST_AT_FRONT: Duration = Duration::from_millis(500);
 ///
 /// The interval is clamped between [`min_interval`](Self::min_interval) and
 /// [`max_interval`](Self::max_interval), and jitter then shortens it by up to a quarter. There is
-/// one exception: a queued waiter always polls at least three times per TTL and at least every 20
-/// s, because it would otherwise hold up the waiters behind it.
+/// one exception: a queued waiter always polls at least three times per TTL and at least every
+/// 20 s, because it would otherwise hold up the waiters behind it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PollPolicy {
     pub(crate) min_interval: Duration,

@@ -77,8 +77,8 @@ impl AcquireRequest {
 
     /// Whether this request may hold a record of `kind`.
     ///
-    /// A quorum can't hold a key. It can be held without any one of its stores, and the key's work
-    /// could meanwhile run on that store.
+    /// A quorum can't hold a key: the quorum can do without any one of its stores, and the key's
+    /// work could meanwhile run on that store.
     pub(super) fn may_hold(&self, kind: Kind) -> bool {
         if self.role == Role::Single { kind.accepts(self.kind) } else { kind == self.kind }
     }

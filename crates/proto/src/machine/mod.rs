@@ -150,10 +150,10 @@ impl RecordMachine {
         }
 
         // Waiting in memory for a hand-off saves requests, but not every acquisition can do it. A
-        // fair lock or a quorum vote must get its token from the store, and `Wait::Try` needs the
-        // store's answer now. Any other acquisition joins the hand-off queue if a predecessor will
-        // pass the lease on. It also joins if the queue has waiters that are briefly without a
-        // predecessor, so as not to overtake them.
+        // request that can't hand off, such as a fair lock or a quorum vote, must get its token
+        // from the store, and `Wait::Try` needs the store's answer now. Any other acquisition joins
+        // the hand-off queue if a predecessor will pass the lease on. It also joins if the queue
+        // has waiters that are briefly without a predecessor, so as not to overtake them.
         let waits_for_handoff = request.can_hand_off()
             && request.wait != Wait::Try
             && (self.handoff.has_waiters(&request.config) || self.has_predecessor(&request.config));
@@ -586,7 +586,7 @@ impl RecordMachine {
         // After `MAX_DELAY`, the record may have been pruned and then recreated with the version
         // that we remember, by a late duplicate of its creation. Only a full read shows that its
         // counter is then too low (hazard H65). This doesn't protect a write that is sent without a
-        // read, and the boot clock may not count time that the host spent asleep.
+        // read, and the boot clock may stop while a virtual machine is paused.
         let may_have_returned = cx.now.boot.since(self.snapshot.last_seen()) >= MAX_DELAY;
         let if_none_match = match mode {
             ReadMode::Full => None,

@@ -280,9 +280,9 @@ pub fn cut_to_fit(mut text: String) -> String {
 
 /// A previous holder of a lock, and how its hold ended.
 ///
-/// A lock remembers 16 holds: its last failure, its last success, and the most recent others. Order
-/// holds by token rather than by time, because `from` and `to` can come from different hosts'
-/// clocks.
+/// A lock remembers 16 holds. These are the most recent, except that up to four are kept regardless
+/// of age, including its last failure and its last success. Order holds by token rather than by
+/// time, because `from` and `to` can come from different hosts' clocks.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct PastHolder {

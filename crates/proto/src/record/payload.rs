@@ -1,8 +1,7 @@
 //! Values that a user stores in a record for other processes to read.
 //!
-//! A value is validated when it's created, because the time of the write would be too late. Writing
-//! a record that readers reject would block the lock, and refusing the write would cost the holder
-//! its renewal.
+//! A value is validated when it's created, not when it's written. Writing a record that readers
+//! reject would block the lock, and refusing the write would cost the holder its renewal.
 //!
 //! We store a value as its original JSON text, minus whitespace. A `serde_json::Value` would sort
 //! object members and round large numbers, so a retry of run-once work would get a different result

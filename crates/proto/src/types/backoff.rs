@@ -49,8 +49,8 @@ pub const RETRYING: BackoffRange =
 /// How long to keep retrying a throttled request, regardless of its usual limit on attempts.
 ///
 /// Some stores accept only one write per second to an object, and a few quick attempts could all
-/// fall within the same second. This is long enough for a retry even after the longest [`RETRYING`]
-/// delay, which is two seconds.
+/// fall within the same second. Even with the longest [`RETRYING`] delay, this leaves time for an
+/// attempt at least two seconds after the first failure.
 pub const THROTTLING_RETRY_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl BackoffRange {

@@ -221,8 +221,8 @@ impl AwsSources {
         for source in SourceKind::CHAIN {
             if let Some(credentials) = self.of_source(source, profile, variables).await? {
                 self.chosen.get_or_init(|| source);
-                // Only remember sources in the profile. The rest depend on environment variables,
-                // which may be different for the next store.
+                // Only remember a source that the profile configures. The rest depend on
+                // environment variables, which may be different for the next store.
                 if source.in_profile().is_some() {
                     profile_sources.lock().insert(self.choice.id(), source);
                 }

@@ -7,8 +7,8 @@
 //! DefaultEndpointsProtocol=https;AccountName=team;AccountKey=…;EndpointSuffix=core.windows.net
 //! ```
 //!
-//! Error messages never quote a connection string, because any part of a malformed one may be the
-//! secret.
+//! Error messages here never quote even part of a connection string, because any part of a
+//! malformed one may be the secret.
 
 use std::collections::BTreeMap;
 

@@ -307,8 +307,8 @@ impl<C: PartialEq> State<C> {
         let (validity, pause) = match expiry {
             Expiry::At(end) => {
                 // A credential agent may keep returning the same keys until just before they
-                // expire. So close to the expiry, wait for half of the remaining time between
-                // fetches.
+                // expire. Near the expiry, we therefore fetch again only after half of the
+                // remaining time has passed.
                 let left = end.since(now.wall);
                 (Some(left), left.saturating_sub(EXPIRY_MARGIN).max(left / 2).max(PAUSE))
             }

@@ -62,7 +62,7 @@ impl Limits {
     };
     /// The worst case for S3. We don't know whether the real S3 counts refused writes.
     pub const STRICT_S3: Self = Self { counted: Counted::All, ..Self::S3 };
-    /// Microsoft's documented limits for a blob and for an account. The account limit covers reads
+    /// Microsoft's documented limits for a blob and for an account. Azure counts reads against them
     /// too.
     pub const AZURE: Self = Self {
         write_interval: Duration::from_nanos(1_000_000_000 / 3000),

@@ -91,8 +91,8 @@ impl Release {
     /// Takes the operation to answer, unless it has already been taken. The caller must reply to
     /// it, because `finish` no longer will.
     ///
-    /// A hand-off uses this to reply early, and a lease with a ticket to delay the reply until that
-    /// ticket is closed.
+    /// A hand-off uses this to reply early. A lease with a ticket uses it to delay the reply until
+    /// that ticket is closed, unless other tasks still need the ticket.
     pub(super) fn take_op(&mut self) -> Option<OpId> {
         self.op.take()
     }

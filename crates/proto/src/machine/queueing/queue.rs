@@ -152,7 +152,7 @@ impl Queue {
         Some(self.listed.as_ref()?.received)
     }
 
-    /// Returns when the latest listing arrived, if it lacks the age of any of its tickets.
+    /// Returns when the latest listing arrived, if at least one of its tickets has no age.
     pub(in crate::machine) fn listed_without_ages(&self) -> Option<BootTime> {
         let listed = self.listed.as_ref()?;
         let lacks_ages = listed.listing.all().any(|ticket| ticket.age.is_none());

@@ -94,8 +94,8 @@ pub fn move_start(record: &mut Record, first: WallTime, now: WallTime) {
     let start = WallTime::from_micros(latest - latest.rem_euclid(micros(QUEUE_START_STEP)));
 
     // Move the start back only if it's well in the future, as after the store's clock was set back.
-    // No ticket is dated before the start, so all waiters would get the same time. Tolerate one
-    // step: `now` lags, so a break may have put the start just ahead of it.
+    // Such a start would give all waiters the same time. Tolerate one step: `now` lags, so a break
+    // may have put the start just ahead of it.
     if record.queue_from.is_none_or(|before| before < start || before > now.plus(QUEUE_START_STEP))
     {
         record.queue_from = Some(start);

@@ -326,7 +326,7 @@ impl Decider<'_> {
             return Next::Finish(Ok(Reply::Busy(snapshot.clone().into(), Some(cx.now.boot))));
         }
 
-        // Without the queue, leave the lock to the waiter that set `wanted_since` for a while, and
+        // If we can't use the queue, yield for a while to the waiter that set `wanted_since`, and
         // then read again. Stop yielding once a snapshot from after `until` still shows the lock
         // free. A last attempt doesn't yield, because it can't wait and the lock is free.
         if !is_last_attempt

@@ -455,7 +455,7 @@ impl Decider<'_> {
     }
 
     /// Whether a reader or a request for permits keeps conflicting although the lock has capacity,
-    /// and isn't waiting in the queue. If it takes a ticket, the winning writers will admit it.
+    /// and isn't waiting in the queue. If it takes a ticket, the processes that win will admit it.
     fn needs_admission(&self, cx: &Context<'_>) -> bool {
         self.acquire.request().access.mode == Mode::Shared
             && self.acquire.lost_races() >= CONFLICTS_BEFORE_PRIORITY
