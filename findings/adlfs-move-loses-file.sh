@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# adlfs 2026.8.0: if Azure rejects one of its requests, `move` can delete the source without copying it, and still
-# succeed.
+# adlfs 2026.8.0: if Azure rejects one request during a `move`, the call can delete the source without copying it, and
+# still succeed.
 #
 # Expected: either an error, or the file under its new name.
 # Seen on 2027-01-03: when a lookup fails, adlfs mistakes the file for a directory, which `move` handles differently.

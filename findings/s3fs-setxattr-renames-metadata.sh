@@ -3,7 +3,7 @@
 #
 # Expected: the other entries are unchanged, as the method's documentation promises.
 # Seen on 2027-01-03: s3fs converts each `_` to `-` when it reads metadata, and then writes all the metadata back.
-# Merely labelling an object is therefore enough to make a writer that stores its token in `fencing_token` find none.
+# So a writer that stores its token in `fencing_token` finds no token there once someone has merely labelled the object.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

@@ -43,8 +43,7 @@ def finish_wheel(wheel, out, readme_url, licences):
 
 
 def finish_sdist(sdist, out, readme_url):
-    """Makes the sdist's links absolute too, because PyPI shows the description from whichever file is uploaded first.
-    """
+    """Makes the sdist's links absolute too, because PyPI shows the description of the first file uploaded."""
     with tarfile.open(sdist) as original, tarfile.open(out / sdist.name, "w:gz") as finished:
         for member in original:
             content = original.extractfile(member)

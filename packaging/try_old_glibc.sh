@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Acquires a lock with the wheel and the npm packages on a real glibc 2.17: packaging/try_old_glibc.sh PACKAGES
-# OLD_LINUX
+# Acquires a lock with the wheel and the npm packages on a real glibc 2.17:
+# packaging/try_old_glibc.sh PACKAGES OLD_LINUX
 #
 # PACKAGES is the output of packaging/pack.sh. The CLI isn't tested here, because it's static and doesn't need glibc.
 # OLD_LINUX contains conda-forge's CentOS 7 sysroot, a Python and a Node.js that run on it, and patchelf.
