@@ -25,8 +25,8 @@ pub(crate) struct Host {
     pub(crate) incarnation: u32,
     /// Until this time, a slow or faulty network excuses the process for missing deadlines.
     pub(crate) late_until: Time,
-    /// How far a slow or faulty request extends `late_until`. A request times out after TTL/6 at
-    /// the latest.
+    /// How long the process stays excused after a slow or faulty request. A request times out after
+    /// TTL/6 at the latest.
     pub(crate) recovery: Duration,
     /// When a fault last hit one of this host's requests. A request that is merely slow doesn't
     /// count.

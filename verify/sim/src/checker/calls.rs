@@ -215,8 +215,8 @@ impl Checker {
             {
                 return;
             }
-            // A call for two locks holds one while it waits for the next, and releases it if it's
-            // lost.
+            // A call for two locks holds one while it waits for the next, and releases the held
+            // lock if its lease is lost.
             CallState::Acquired(_) | CallState::Pending if call.with.is_some() => return,
             CallState::Acquired(_) | CallState::Pending => applied,
             CallState::Dead => return,

@@ -14,7 +14,7 @@ use crate::host::Host;
 use crate::plan::items;
 
 impl Checker {
-    /// Whether `key` is the record of a lock, of a run-once key, or of part of the batch.
+    /// Whether `key` is the record of a lock or a run-once key, or one of the batch's records.
     pub(crate) fn is_lock(&self, key: &str) -> bool {
         self.lock_of(key).is_some() || items::record_at(key).is_some()
     }

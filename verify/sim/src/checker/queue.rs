@@ -5,8 +5,8 @@
 //! ticket in the queue:
 //!
 //! - A process must not keep a ticket that it no longer needs, or leave one behind at shutdown.
-//! - In a calm run (no faults, and all clocks agree), a waiter with a ticket may be overtaken only
-//!   a few times, and not at all once the ticket has been queued for a while.
+//! - In a calm run (no request has a fault, and all clocks agree), a waiter with a ticket may be
+//!   overtaken only a few times, and not at all once the ticket has been queued for a while.
 
 use std::time::Duration;
 

@@ -35,8 +35,8 @@ fn ticket_delay(ttl: Duration) -> Duration {
 }
 
 impl Checker {
-    /// Called when `process` dies. For each lock that is left with only dead holders, schedules a
-    /// check that a waiter takes over in time.
+    /// Called when `process` dies. For each lock that it held and that now has only dead holders,
+    /// schedules a check that a waiter takes over in time.
     pub(crate) fn expect_successors(
         &self,
         now: Time,
