@@ -130,13 +130,13 @@ pub(in crate::storage) struct MemoryStore {
     objects: InMemory,
     /// Writes hold this in shared mode. A conditional delete holds it exclusively, so that no write
     /// can come between its version check and the deletion.
-    turn: RwLock<()>,
+    delete_lock: RwLock<()>,
 }
 
 #[async_trait]
 impl ConditionalDelete for MemoryStore {
     async fn delete_if(&self, key: &Path, version: &UpdateVersion) -> Result<()> {
-        let _alone = self.turn.write().await;
+        let _alone = self.delete_lock.write().await;
         if self.objects.head(key).await?.e_tag != version.e_tag {
             return Err(not_current(key));
         }
@@ -152,7 +152,7 @@ impl ObjectStore for MemoryStore {
         body: PutPayload,
         options: PutOptions,
     ) -> Result<PutResult> {
-        let _shared = self.turn.read().await;
+        let _shared = self.delete_lock.read().await;
         self.objects.put_opts(key, body, options).await
     }
 

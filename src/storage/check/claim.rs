@@ -44,12 +44,12 @@ const MIN_PAUSE: Duration = Duration::from_millis(500);
 const MAX_WAIT: Duration = Duration::from_secs(60);
 /// How many consecutive attempts may fail while the claim stays unchanged. After that, we run the
 /// check without the claim.
-const MAX_SETBACKS: u32 = 3;
+const MAX_FAILED_REQUESTS: u32 = 3;
 /// Maximum size of a claim. A larger one isn't downloaded, and is treated as free.
 const MAX_BYTES: usize = 16 << 10;
 
 /// The outcome of an attempt to take the claim.
-pub(super) enum Turn<'a> {
+pub(super) enum ClaimOutcome<'a> {
     /// We hold the claim and should run the check.
     Ours(Claim<'a>),
     /// Another process is running the check, or the store is busy. Pause and try again.
@@ -65,15 +65,15 @@ pub(super) struct Claimant<'a> {
     transport: &'a Transport,
     id: String,
     /// How long a claim may stay unchanged before we take it over.
-    patience: Duration,
+    stale_after: Duration,
     began: BootTime,
     /// The claim as we last read it. `None` before the first read.
-    seen: Option<Sighting>,
+    seen: Option<SeenClaim>,
     /// The number of failed requests since the claim last changed.
-    setbacks: u32,
+    failed_requests: u32,
 }
 
-struct Sighting {
+struct SeenClaim {
     /// `None` if there was no claim.
     version: Option<Version>,
     /// When we first saw this version.
@@ -82,51 +82,51 @@ struct Sighting {
 }
 
 impl<'a> Claimant<'a> {
-    pub(super) fn new(transport: &'a Transport, patience: Duration) -> Self {
+    pub(super) fn new(transport: &'a Transport, stale_after: Duration) -> Self {
         let id = format!("{:032x}", transport.rng().bits());
-        Self { transport, id, patience, began: transport.now(), seen: None, setbacks: 0 }
+        Self { transport, id, stale_after, began: transport.now(), seen: None, failed_requests: 0 }
     }
 
     /// Reads the claim, and tries to take it if it is free or abandoned.
-    pub(super) async fn try_claim(&mut self) -> Turn<'a> {
+    pub(super) async fn try_claim(&mut self) -> ClaimOutcome<'a> {
         if self.transport.now().since(self.began) >= MAX_WAIT {
-            return Turn::Uncoordinated;
+            return ClaimOutcome::Uncoordinated;
         }
         let found = match read(self.transport).await {
             Ok(found) => found,
             // Throttling is expected when many processes start at once. Leave any other error for
             // the check itself to retry and report.
-            Err(error) if error.is_throttled() => return self.on_setback(),
-            Err(_) => return Turn::Uncoordinated,
+            Err(error) if error.is_throttled() => return self.on_request_failed(),
+            Err(_) => return ClaimOutcome::Uncoordinated,
         };
 
         if let Some(failure) = self.new_failure(&found) {
             // Replace control characters, because this text comes from the store and will be shown
             // on a terminal.
-            return Turn::Unfit(failure.message.replace(char::is_control, " "));
+            return ClaimOutcome::Unfit(failure.message.replace(char::is_control, " "));
         }
         let unchanged_for = self.on_read(&found);
 
         // Use the claim's timestamp as well as our own observations. A process that is killed after
         // three seconds never watches long enough to see that a claim is abandoned. At worst, a
         // wrong timestamp causes a second check.
-        let is_abandoned = found.age.max(unchanged_for) >= self.patience;
+        let is_abandoned = found.age.max(unchanged_for) >= self.stale_after;
         match &found.body.checker {
             // One of our earlier writes was applied, even though we got no clear response.
-            Some(checker) if *checker == self.id => return Turn::Ours(self.claim()),
-            Some(_) if !is_abandoned => return Turn::NotYet,
+            Some(checker) if *checker == self.id => return ClaimOutcome::Ours(self.claim()),
+            Some(_) if !is_abandoned => return ClaimOutcome::NotYet,
             _ => {}
         }
 
         let body = Body { checker: Some(self.id.clone()), ..found.body };
         match write(self.transport, found.version, body).await {
-            Ok(()) => Turn::Ours(self.claim()),
+            Ok(()) => ClaimOutcome::Ours(self.claim()),
             // On a store without ETags, every attempt would fail this way. Let the check report it.
             Err(RequestError::Indeterminate(cause)) if cause.is::<MissingETag>() => {
-                Turn::Uncoordinated
+                ClaimOutcome::Uncoordinated
             }
-            Err(error) if error.is_transient() => self.on_setback(),
-            Err(_) => Turn::Uncoordinated,
+            Err(error) if error.is_transient() => self.on_request_failed(),
+            Err(_) => ClaimOutcome::Uncoordinated,
         }
     }
 
@@ -155,14 +155,18 @@ impl<'a> Claimant<'a> {
             return now.since(seen.since);
         }
         let failure = found.body.failure.clone();
-        self.seen = Some(Sighting { version: found.version.clone(), since: now, failure });
-        self.setbacks = 0;
+        self.seen = Some(SeenClaim { version: found.version.clone(), since: now, failure });
+        self.failed_requests = 0;
         Duration::ZERO
     }
 
-    fn on_setback(&mut self) -> Turn<'a> {
-        self.setbacks += 1;
-        if self.setbacks > MAX_SETBACKS { Turn::Uncoordinated } else { Turn::NotYet }
+    fn on_request_failed(&mut self) -> ClaimOutcome<'a> {
+        self.failed_requests += 1;
+        if self.failed_requests > MAX_FAILED_REQUESTS {
+            ClaimOutcome::Uncoordinated
+        } else {
+            ClaimOutcome::NotYet
+        }
     }
 
     fn claim(&self) -> Claim<'a> {
@@ -179,7 +183,7 @@ pub(super) struct Claim<'a> {
 
 impl Claim<'_> {
     /// Awaits `check`, sending heartbeats in the meantime.
-    pub(super) async fn keep_during<T>(&self, check: impl Future<Output = T>) -> T {
+    pub(super) async fn with_heartbeats<T>(&self, check: impl Future<Output = T>) -> T {
         tokio::select! {
             biased;
             output = check => output,

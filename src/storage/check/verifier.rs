@@ -50,7 +50,7 @@ use tokio::sync::Notify;
 use crate::runtime::clock::BootTime;
 use crate::runtime::mutex::Mutex;
 use crate::storage::check::cache::{self, ALERT_TARGET, CacheHit, CacheUpdate, Entry};
-use crate::storage::check::claim::{self, Claim, Claimant, Turn};
+use crate::storage::check::claim::{self, Claim, ClaimOutcome, Claimant};
 use crate::storage::check::diagnosis::{self, Dialect, Finding, Steps, Verdict};
 use crate::storage::check::leftovers;
 use crate::storage::check::own_client::SavedRaces;
@@ -79,7 +79,7 @@ pub(in crate::storage) struct Verifier {
     has_prefetched_cache: AtomicBool,
     /// Held during any check that blocks writes, so that concurrent tasks share one check instead
     /// of each sending hundreds of requests.
-    check_turn: tokio::sync::Mutex<()>,
+    check_mutex: tokio::sync::Mutex<()>,
     /// Wakes [`refresh_when_stale`](Self::refresh_when_stale).
     found_stale_pass: Notify,
     /// Wakes [`recheck_when_changed`](Self::recheck_when_changed).
@@ -160,10 +160,10 @@ impl Verifier {
     /// Whether writes are blocked on a task that is reading the cache, running a check, or waiting
     /// for another process's check.
     ///
-    /// Refreshes, user-requested checks and the metadata check don't lock `check_turn`, so they
+    /// Refreshes, user-requested checks and the metadata check don't lock `check_mutex`, so they
     /// don't count.
     pub(in crate::storage) fn is_being_checked(&self) -> bool {
-        self.check_turn.try_lock().is_err()
+        self.check_mutex.try_lock().is_err()
     }
 
     /// Returns how long writes waited for the store's latest pass, counting only time after
@@ -190,9 +190,9 @@ impl Verifier {
     /// next call checks again.
     pub(in crate::storage) async fn ensure_verified(&self, transport: &Transport) -> Result<()> {
         let began = transport.now();
-        let _turn = self.check_turn.lock().await;
+        let _guard = self.check_mutex.lock().await;
 
-        // The previous holder of `check_turn` may have verified the store already.
+        // The previous holder of `check_mutex` may have verified the store already.
         if self.is_verified() {
             return Ok(());
         }
@@ -246,17 +246,22 @@ impl Verifier {
             }
             self.ensure_no_proof()?;
             match claimant.try_claim().await {
-                Turn::Ours(claim) => return self.check_under_claim(transport, claim).await,
-                Turn::NotYet => claimant.pause().await,
-                Turn::Unfit(message) => return Err(Error::new(ErrorKind::UnfitStore, message)),
-                Turn::Uncoordinated => return self.require_pass(transport, Depth::Full).await,
+                ClaimOutcome::Ours(claim) => return self.check_under_claim(transport, claim).await,
+                ClaimOutcome::NotYet => claimant.pause().await,
+                ClaimOutcome::Unfit(message) => {
+                    return Err(Error::new(ErrorKind::UnfitStore, message));
+                }
+                ClaimOutcome::Uncoordinated => {
+                    return self.require_pass(transport, Depth::Full).await;
+                }
             }
         }
     }
 
     /// Runs the full check, then ends `claim` so that waiting processes learn the result.
     async fn check_under_claim(&self, transport: &Transport, claim: Claim<'_>) -> Result<()> {
-        let (diagnosis, origin) = claim.keep_during(self.run(transport, Depth::Full, None)).await;
+        let (diagnosis, origin) =
+            claim.with_heartbeats(self.run(transport, Depth::Full, None)).await;
         let result = to_result(diagnosis);
         match (&result, origin) {
             (Err(error), Some(origin)) if error.kind() == ErrorKind::UnfitStore => {
@@ -315,7 +320,9 @@ impl Verifier {
             _ => {}
         }
         let mut claimant = Claimant::new(transport, claim::REFRESH_INTERVAL);
-        let Turn::Ours(claim) = claimant.try_claim().await else { return Refresh::StillDue };
+        let ClaimOutcome::Ours(claim) = claimant.try_claim().await else {
+            return Refresh::StillDue;
+        };
 
         // Remove leftovers first. Otherwise they'd pile up if every process exited mid-refresh.
         leftovers::remove(transport).await;
@@ -348,13 +355,13 @@ impl Verifier {
     /// # Errors
     /// Same as [`ensure_verified`](Self::ensure_verified).
     pub(in crate::storage) async fn ensure_basic_check(&self, transport: &Transport) -> Result<()> {
-        // Test before locking `check_turn`, so that a renewal doesn't wait for another task's full
+        // Test before locking `check_mutex`, so that a renewal doesn't wait for another task's full
         // check. Test again afterwards, in case that task or the cache has supplied a result.
         if self.results.lock().has_passed_basic_check() {
             return Ok(());
         }
 
-        let _turn = self.check_turn.lock().await;
+        let _guard = self.check_mutex.lock().await;
         Box::pin(self.consult_cache(transport, transport.optional_request_timeout())).await;
         if self.results.lock().has_passed_basic_check() {
             return Ok(());

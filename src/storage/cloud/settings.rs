@@ -341,7 +341,7 @@ fn clean_value(origin: &str, name: &str, value: &str) -> Result<String> {
     } else if FILES.contains(&name) {
         why_unreadable(value)
     } else {
-        typing_error(value).or_else(|| why_malformed(name, value))
+        describe_typo(value).or_else(|| why_malformed(name, value))
     };
 
     match fault {
@@ -409,7 +409,7 @@ fn why_unreadable(path: &str) -> Option<String> {
 
 /// Checks that `value` is a single word of printable ASCII, and describes the typo if it isn't. The
 /// description gives a position instead of quoting the value, which may be a secret.
-fn typing_error(value: &str) -> Option<String> {
+fn describe_typo(value: &str) -> Option<String> {
     let quotes = ['"', '\'', '`', '“', '”', '‘', '’'];
     // Quotes are left in when an env file is loaded without a shell. ASCII quotes are printable, so
     // the search below would miss them and they'd be sent as part of the value.

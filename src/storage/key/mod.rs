@@ -282,13 +282,13 @@ fn size_fault(prefix: &Path, name: &str) -> Option<String> {
 
     let parts = name.split('/').count();
     let bytes = name.split('/').map(encoded_bytes).sum::<usize>() + parts - 1;
-    let room = MAX_BYTES - prefix_bytes;
-    if bytes > room {
-        return Some(format!("it takes {bytes} bytes, and at most {room} are allowed{condition}"));
+    let limit = MAX_BYTES - prefix_bytes;
+    if bytes > limit {
+        return Some(format!("it takes {bytes} bytes, and at most {limit} are allowed{condition}"));
     }
-    let room = MAX_SEGMENTS - prefix.parts().count();
-    if parts > room {
-        return Some(format!("it has {parts} parts, and at most {room} are allowed{condition}"));
+    let limit = MAX_SEGMENTS - prefix.parts().count();
+    if parts > limit {
+        return Some(format!("it has {parts} parts, and at most {limit} are allowed{condition}"));
     }
 
     let segment = name.split('/').find(|segment| encoded_bytes(segment) > MAX_SEGMENT_BYTES)?;

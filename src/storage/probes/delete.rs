@@ -31,7 +31,7 @@ const RACING_TIME: Duration = Duration::from_secs(15);
 /// Delay between writing an object and racing on it, used once any race has been inconclusive. Some
 /// stores accept one write per second per object, and would throttle both sides of a race that
 /// immediately follows the object's creation.
-const REST: Duration = Duration::from_millis(1100);
+const DELAY_BEFORE_RACE: Duration = Duration::from_millis(1100);
 
 /// The result of the deletion check.
 #[derive(Debug)]
@@ -125,7 +125,8 @@ impl RecordStore {
         let deadline = self.transport.now().plus(RACING_TIME);
         let mut races = Vec::new();
         while races.len() < RACES {
-            let rest = if races.contains(&Race::Unclear) { REST } else { Duration::ZERO };
+            let rest =
+                if races.contains(&Race::Unclear) { DELAY_BEFORE_RACE } else { Duration::ZERO };
             let race = |_| self.with_scratch_key(move |key| self.race(key, rest));
             let round = (0..RACES_AT_ONCE).map(race);
             for race in join_all(round).await {

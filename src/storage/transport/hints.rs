@@ -203,7 +203,7 @@ pub(in crate::storage) fn wrong_region(region: &str) -> Option<Error> {
 /// Explains a 404 with this `body` for a request that doesn't need an existing object, such as a
 /// listing.
 #[cfg(feature = "__http")]
-pub(in crate::storage) fn missing_place(body: &str) -> Error {
+pub(in crate::storage) fn missing_bucket(body: &str) -> Error {
     let answer = io::Error::other(body);
     let explanation = explain_response(&answer).unwrap_or_else(|| {
         Error::new(ErrorKind::StoreNotFound, "the server finds no bucket at this address")

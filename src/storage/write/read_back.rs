@@ -134,7 +134,7 @@ impl<'a> Retries<'a> {
                 }
             }
 
-            if may_be_applied || error.met_immutable_object() {
+            if may_be_applied || error.is_object_immutable() {
                 // The outcome stays unknown without this read, so retry even if access is denied:
                 // expired credentials may be refreshed. Don't retry if the object is unreadable
                 // (say, corrupt fence metadata) or the store sends no versions, since those errors
@@ -171,13 +171,13 @@ impl<'a> Retries<'a> {
             // At this point, either no attempt can have been applied or the precondition still
             // holds. Stop on a permanent error, unless an earlier attempt may still be applied. In
             // that case keep trying, because only a change to the object can settle the outcome.
-            let is_permanent = !error.is_transient() || error.met_full_store();
+            let is_permanent = !error.is_transient() || error.is_store_full();
             if is_permanent && !may_be_applied {
                 break;
             }
             // A server that ran out of space may have applied part of the write. But it did
             // respond, so nothing is in flight for further attempts to settle.
-            if attempt == 1 && error.met_full_store() {
+            if attempt == 1 && error.is_store_full() {
                 break;
             }
             if self.back_off(attempt, error.is_throttled()).await == NextAttempt::Forbidden {
@@ -231,9 +231,9 @@ impl<'a> Retries<'a> {
         let now = self.transport.now();
         let resume = now.plus(self.backoff.next_delay());
         let failing_since = *self.failing_since.get_or_insert(now);
-        let is_patient =
+        let may_retry_throttled =
             was_throttled && resume.since(failing_since) < self.policy.throttling_retry_timeout;
-        let has_attempts_left = attempts_made < self.policy.attempts || is_patient;
+        let has_attempts_left = attempts_made < self.policy.attempts || may_retry_throttled;
 
         // Give up now if the sleep would end after `until`, since no attempt could follow it.
         // Callers whose clock can't sleep allow one attempt and a zero `throttling_retry_timeout`,

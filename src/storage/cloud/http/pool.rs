@@ -124,7 +124,7 @@ impl Connections {
         // Requests may use HTTPS even if plain HTTP is allowed, and the handshake would fail on a
         // pool without root certificates.
         if request.uri().scheme_str() == Some("https") {
-            self.raise(&self.is_https);
+            self.set_flag(&self.is_https);
         }
 
         match self.attempt(request.clone()).await {
@@ -133,7 +133,7 @@ impl Connections {
             // loaded. The first pool had only the usual roots, or none for plain HTTP (which can
             // still need TLS because of a proxy).
             Err(error) if is_untrusted_certificate(&error) => {
-                self.raise(&self.needs_all_roots);
+                self.set_flag(&self.needs_all_roots);
                 self.attempt(request.clone()).await
             }
             result => result,
@@ -153,9 +153,9 @@ impl Connections {
 
     /// Sets one of the flags that configure new pools. Only replaces the pool if the flag wasn't
     /// already set, or every HTTPS request would discard all connections.
-    fn raise(&self, flag: &AtomicBool) {
-        let was_raised = flag.swap(true, Ordering::Relaxed);
-        if !was_raised {
+    fn set_flag(&self, flag: &AtomicBool) {
+        let was_set = flag.swap(true, Ordering::Relaxed);
+        if !was_set {
             self.replace();
         }
     }
