@@ -58,12 +58,12 @@ impl DeadIf {
         let record = acquisition.record().clone();
 
         // Poll the reply first, so that no new force-release starts once the acquisition is over.
-        // One that has already started runs to completion in the machine. `keep_asking` never
+        // One that has already started runs to completion in the machine. `keep_checking` never
         // returns.
         let outcome = tokio::select! {
             biased;
             outcome = acquisition.reply() => outcome?,
-            never = self.keep_asking(&record, waiter, wait), if wait != Wait::Try => match never {},
+            never = self.keep_checking(&record, waiter, wait), if wait != Wait::Try => match never {},
         };
 
         // Only `Wait::Try` skipped the checks above. Here, failing to end a lease is an error,
@@ -77,7 +77,7 @@ impl DeadIf {
     }
 
     /// Checks for dead holders and waiters, with exponential backoff, until the future is dropped.
-    async fn keep_asking(&self, record: &RecordHandle, waiter: &Owner, wait: Wait) -> Infallible {
+    async fn keep_checking(&self, record: &RecordHandle, waiter: &Owner, wait: Wait) -> Infallible {
         let clock = &record.store().clock;
 
         // The first check comes after `MIN_DELAY`, or halfway to the deadline if that's sooner.
@@ -101,9 +101,10 @@ impl DeadIf {
     /// blocking us.
     async fn remove_dead(&self, record: &RecordHandle, waiter: &Owner) -> Result<()> {
         // A dead waiter only blocks us once the lock has capacity for another holder.
-        let has_room = record.last_seen().is_some_and(|current| current.has_room(Mode::Shared, 1));
+        let has_capacity =
+            record.last_seen().is_some_and(|current| current.has_room(Mode::Shared, 1));
         let has_freed_any = self.release_dead_holders(record, waiter).await?;
-        if has_room || has_freed_any {
+        if has_capacity || has_freed_any {
             self.remove_dead_waiters(record).await?;
         }
         Ok(())

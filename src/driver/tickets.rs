@@ -215,8 +215,8 @@ async fn keep_deleting(record: RecordHandle, ttl: Duration) {
     loop {
         let pause = backoff.next_delay();
         let is_closing = record.services().ensure_open().is_err();
-        let patience = if is_closing { DELETE_TIMEOUT_AT_SHUTDOWN } else { ttl };
-        if store.clock.now().since(began) + pause >= patience {
+        let timeout = if is_closing { DELETE_TIMEOUT_AT_SHUTDOWN } else { ttl };
+        if store.clock.now().since(began) + pause >= timeout {
             return;
         }
         store.clock.sleep_until(store.clock.now().boot.plus(pause)).await;

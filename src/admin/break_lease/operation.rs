@@ -70,7 +70,7 @@ pub(super) struct BreakOperation<'a> {
 struct Progress {
     targets: Vec<HolderInfo>,
     /// The `(ticket id, target id)` pairs whose pending break was already added to the ticket.
-    told: BTreeSet<(HolderId, HolderId)>,
+    added_breaks: BTreeSet<(HolderId, HolderId)>,
     /// The state in which we left each of those tickets.
     tickets: BTreeMap<Ticket, TicketOutcome>,
     /// The number of waiters that the break removes from the queue.
@@ -299,7 +299,7 @@ impl<'a> BreakOperation<'a> {
                 reason: reason.clone(),
             })
             .collect();
-        self.tell_tickets(current, &breaks, progress).await?;
+        self.add_breaks_to_tickets(current, &breaks, progress).await?;
         let tickets = &progress.tickets;
         progress.repaired |= tickets.values().any(|outcome| *outcome == TicketOutcome::Repaired);
 
@@ -408,7 +408,7 @@ impl<'a> BreakOperation<'a> {
     }
 
     /// Adds each of `breaks` to its holder's ticket, skipping any that an earlier attempt added.
-    async fn tell_tickets(
+    async fn add_breaks_to_tickets(
         &self,
         current: &Record,
         breaks: &[PendingBreak],
@@ -418,7 +418,7 @@ impl<'a> BreakOperation<'a> {
         for pending in breaks {
             let Some(entry) = current.entry(pending.id) else { continue };
             let Some(ticket) = entry.ticket.clone() else { continue };
-            if !progress.told.contains(&(ticket.id, entry.id)) {
+            if !progress.added_breaks.contains(&(ticket.id, entry.id)) {
                 tickets.entry(ticket).or_default().push(pending.clone());
             }
         }
@@ -431,7 +431,7 @@ impl<'a> BreakOperation<'a> {
             stream::iter(changes).buffered(CONCURRENT_TICKETS).try_collect().await?;
 
         for ((ticket, breaks), outcome) in tickets.into_iter().zip(outcomes) {
-            progress.told.extend(breaks.iter().map(|pending| (ticket.id, pending.id)));
+            progress.added_breaks.extend(breaks.iter().map(|pending| (ticket.id, pending.id)));
             progress.tickets.insert(ticket, outcome);
         }
         Ok(())
