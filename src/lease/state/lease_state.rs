@@ -12,7 +12,7 @@
 //! checking. It also lets the backend notice a loss, so that it stops renewing and removes any
 //! entry that a ticket would otherwise keep alive.
 //!
-//! A lease stays valid in one of three ways, called its [`Basis`]:
+//! A lease stays valid in one of three ways, called its [`ValiditySource`]:
 //!
 //! - It renews its own entry in the lock's record.
 //! - It is *under a ticket*: its entry lasts as long as the ticket (its place in the lock's queue),
@@ -85,14 +85,14 @@ pub(crate) struct LeaseState {
     pub(crate) failed_attempts: u32,
     /// `None` for a lease that has no entry of its own.
     pub(crate) occupancy: Option<Occupancy>,
-    basis: Basis,
+    validity_source: ValiditySource,
     clock: Arc<dyn Clock>,
     inner: Watched<LeaseInner>,
 }
 
 /// What keeps a lease valid.
 #[derive(Debug)]
-enum Basis {
+enum ValiditySource {
     /// The lease renews its own entry.
     OwnRenewals,
     /// The entry lasts as long as this ticket, and only the ticket is renewed.
@@ -182,7 +182,7 @@ impl LeaseState {
             previous: None,
             failed_attempts: 0,
             occupancy: None,
-            basis: Basis::OwnRenewals,
+            validity_source: ValiditySource::OwnRenewals,
             clock,
             inner: Watched::new(inner),
         }
@@ -191,12 +191,15 @@ impl LeaseState {
     /// Puts the lease under `ticket`. Call this before [`with_entry`](Self::with_entry), which
     /// would otherwise treat the lease as renewing its own entry.
     pub(crate) fn under_ticket(self, ticket: Arc<Self>) -> Self {
-        debug_assert!(matches!(self.basis, Basis::OwnRenewals), "a lease has one basis");
+        debug_assert!(
+            matches!(self.validity_source, ValiditySource::OwnRenewals),
+            "a lease has one basis"
+        );
         // Inherit the ticket's setting. If the ticket survived an outage and this lease didn't, the
         // ticket would keep the lost lease's entry alive.
         let allows_late_renewals = ticket.inner.lock().allows_late_renewals;
         self.inner.lock().allows_late_renewals = allows_late_renewals;
-        Self { basis: Basis::Ticket(ticket), ..self }
+        Self { validity_source: ValiditySource::Ticket(ticket), ..self }
     }
 
     /// Makes the lease overdue, rather than lost, when its validity runs out.
@@ -257,11 +260,15 @@ impl LeaseState {
     /// Each member is the lease at one store. If too few are still live, the returned lease has
     /// already ended.
     pub(crate) fn with_members(mut self, needed: usize, members: Vec<Arc<Self>>) -> Self {
-        debug_assert!(matches!(self.basis, Basis::OwnRenewals), "a lease has one basis");
+        debug_assert!(
+            matches!(self.validity_source, ValiditySource::OwnRenewals),
+            "a lease has one basis"
+        );
         let allows_late_renewals =
             members.iter().all(|member| member.inner.lock().allows_late_renewals);
         self.inner.lock().allows_late_renewals = allows_late_renewals;
-        self.basis = Basis::Members(Box::new(Mutex::new(Members::new(needed, members))));
+        self.validity_source =
+            ValiditySource::Members(Box::new(Mutex::new(Members::new(needed, members))));
         // Adopt the members' validity now. Until then, the lease counts from its own creation,
         // which is later than any member's start.
         self.refresh();
@@ -366,10 +373,10 @@ impl LeaseState {
         // The clocks can make a lease overdue, but can't make it held again, because the wall clock
         // may have been set back (hazard H8). So stay overdue for as long as whatever is renewed
         // (this lease, its ticket or its members) is overdue.
-        let awaits_renewal = match &self.basis {
-            Basis::OwnRenewals => inner.phase == LeasePhase::Overdue,
-            Basis::Ticket(ticket) => ticket.inner.lock().phase == LeasePhase::Overdue,
-            Basis::Members(_) => has_too_few_held_members,
+        let awaits_renewal = match &self.validity_source {
+            ValiditySource::OwnRenewals => inner.phase == LeasePhase::Overdue,
+            ValiditySource::Ticket(ticket) => ticket.inner.lock().phase == LeasePhase::Overdue,
+            ValiditySource::Members(_) => has_too_few_held_members,
         };
         let has_run_out = awaits_renewal || self.validity_deadline(inner).has_passed(now);
         if let Some(reason) = self.check_for_loss(inner, has_run_out, now) {
@@ -711,9 +718,9 @@ impl LeaseState {
             return Some(since.into());
         }
 
-        match &self.basis {
-            Basis::OwnRenewals | Basis::Ticket(_) => None,
-            Basis::Members(members) => {
+        match &self.validity_source {
+            ValiditySource::OwnRenewals | ValiditySource::Ticket(_) => None,
+            ValiditySource::Members(members) => {
                 members.lock().live().iter().filter_map(|member| member.wanted_since()).min()
             }
         }
@@ -968,22 +975,22 @@ impl LeaseState {
     /// Returns the ticket that this lease is under. Returns `None` for a lease that renews its own
     /// entry (including a ticket's own lease), and for a composite lease.
     pub(super) fn ticket(&self) -> Option<&Self> {
-        match &self.basis {
-            Basis::Ticket(ticket) => Some(ticket),
-            Basis::OwnRenewals | Basis::Members(_) => None,
+        match &self.validity_source {
+            ValiditySource::Ticket(ticket) => Some(ticket),
+            ValiditySource::OwnRenewals | ValiditySource::Members(_) => None,
         }
     }
 
     /// Whether this lease is under `ticket`, compared by identity.
     pub(crate) fn is_under(&self, ticket: &Arc<Self>) -> bool {
-        matches!(&self.basis, Basis::Ticket(own) if Arc::ptr_eq(own, ticket))
+        matches!(&self.validity_source, ValiditySource::Ticket(own) if Arc::ptr_eq(own, ticket))
     }
 
     /// Returns the per-store leases of a composite lease, or `None` for any other lease.
     fn members(&self) -> Option<&Mutex<Members<Arc<Self>>>> {
-        match &self.basis {
-            Basis::Members(members) => Some(members),
-            Basis::OwnRenewals | Basis::Ticket(_) => None,
+        match &self.validity_source {
+            ValiditySource::Members(members) => Some(members),
+            ValiditySource::OwnRenewals | ValiditySource::Ticket(_) => None,
         }
     }
 
@@ -1018,10 +1025,10 @@ impl LeaseState {
         }
         ids.push(self.entry);
 
-        match &self.basis {
-            Basis::OwnRenewals => {}
-            Basis::Ticket(ticket) => ticket.collect_holder_ids(ids),
-            Basis::Members(members) => {
+        match &self.validity_source {
+            ValiditySource::OwnRenewals => {}
+            ValiditySource::Ticket(ticket) => ticket.collect_holder_ids(ids),
+            ValiditySource::Members(members) => {
                 for member in members.lock().live() {
                     member.collect_holder_ids(ids);
                 }

@@ -159,7 +159,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace(
             "src/lease/state/lease_state.rs",
-            "Basis::OwnRenewals => «inner.phase == LeasePhase::Overdue»",
+            "ValiditySource::OwnRenewals => «inner.phase == LeasePhase::Overdue»",
             "false",
         )],
     },
