@@ -25,7 +25,7 @@ use crate::runtime::clock::ClockReading;
 
 /// The maximum interval between reads while waiting out `retry_after`. We keep reading because an
 /// operator may reset the key, or a caller without that limit may succeed.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How many store failures make a caller with `Wait::Try` give up. This matches the limit for its
 /// acquisition.
@@ -71,7 +71,7 @@ impl AttemptLimits {
         loop {
             let mut snapshot = match seen.take() {
                 Some(snapshot) => snapshot,
-                None => look(target, options, wait).await?,
+                None => read_record(target, options, wait).await?,
             };
             let failed = snapshot.record().map_or(0, |record| record.attempts);
             if self.is_used_up(failed) {
@@ -99,8 +99,8 @@ impl AttemptLimits {
                 info.retry_in = Some(retry_in);
                 return Err(Error::busy(info));
             }
-            let next_look = now.boot.plus(retry_in.min(LOOK_INTERVAL));
-            target.client.sleep_until(wait.clamp_to_deadline(next_look)).await?;
+            let next_poll = now.boot.plus(retry_in.min(POLL_INTERVAL));
+            target.client.sleep_until(wait.clamp_to_deadline(next_poll)).await?;
         }
     }
 
@@ -130,7 +130,7 @@ impl AttemptLimits {
 ///
 /// # Errors
 /// Fails if the options are invalid, the store fails or was shut down, or the record is corrupt.
-pub(super) async fn look(
+pub(super) async fn read_record(
     target: &LockTarget,
     options: &LockOptions,
     wait: Wait,

@@ -28,7 +28,7 @@ use proto::types::error::{Error, ErrorKind, Result};
 use crate::driver::{LockTarget, initial_token};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
-use crate::primitives::once::attempts::{look, retrying};
+use crate::primitives::once::attempts::{read_record, retrying};
 use crate::runtime::clock::{BootTime, ClockReading, WallTime};
 use crate::schedule::{Period, Schedule};
 
@@ -100,7 +100,7 @@ impl<'a> PeriodCall<'a> {
         wait: Wait,
     ) -> Result<Self> {
         let began = target.client.store.clock.now();
-        let snapshot = look(target, options, wait).await?;
+        let snapshot = read_record(target, options, wait).await?;
 
         let mut began_at = began.wall;
         if options.store_clock {
@@ -152,7 +152,7 @@ impl<'a> PeriodCall<'a> {
             let wait = if self.is_late { Wait::Try } else { self.wait() };
             let snapshot = match self.seen.take() {
                 Some(snapshot) => snapshot,
-                None => look(self.target, self.options, wait).await?,
+                None => read_record(self.target, self.options, wait).await?,
             };
             self.update_lateness(snapshot.record());
 

@@ -67,7 +67,7 @@ pub(super) struct Success {
     /// The options for reacquiring the key.
     options: LockOptions,
     /// How long one call to `record` keeps retrying.
-    patience: Duration,
+    retry_timeout: Duration,
     /// The request timeout of the run's lease.
     request_timeout: Duration,
 }
@@ -93,7 +93,7 @@ enum Progress {
     /// The key was reacquired, so there is a new entry to replace.
     Reacquired,
     /// Another run has recorded its result, or the record is no longer in our period.
-    Overtaken,
+    Superseded,
 }
 
 /// What we've learned so far about our entries that are no longer in the record.
@@ -112,8 +112,8 @@ struct LostEntries {
 /// again only by fixing the cause while we're still retrying.
 #[derive(Default)]
 struct Warnings {
-    has_told_of_delay: bool,
-    has_told_of_refusal: bool,
+    has_warned_of_delay: bool,
+    has_warned_of_refusal: bool,
 }
 
 impl Warnings {
@@ -122,12 +122,12 @@ impl Warnings {
     fn on_failure(&mut self, key: &str, error: &Error) {
         let may_pass = error.is_transient()
             || matches!(error.kind(), ErrorKind::Busy | ErrorKind::Unconfirmed);
-        if may_pass && !self.has_told_of_delay {
-            self.has_told_of_delay = true;
+        if may_pass && !self.has_warned_of_delay {
+            self.has_warned_of_delay = true;
             let cause = error.without_hint();
             tracing::warn!(target: "leaselock::outage", "{key}: the success is not recorded yet: {cause}");
-        } else if !may_pass && !self.has_told_of_refusal {
-            self.has_told_of_refusal = true;
+        } else if !may_pass && !self.has_warned_of_refusal {
+            self.has_warned_of_refusal = true;
             tracing::warn!(
                 target: "leaselock::unrecorded",
                 "{key}: the success is not recorded yet, and the work may run again unless this is \
@@ -212,7 +212,7 @@ impl UnrecordedSuccesses {
             finished_at: target.client.store.clock.now(),
             entry: Mutex::new(guard.id()),
             options,
-            patience: config.ttl.saturating_add(timeout),
+            retry_timeout: config.ttl.saturating_add(timeout),
             request_timeout: config.request_timeout,
         });
         self.insert(&target.name, &success);
@@ -233,14 +233,14 @@ impl UnrecordedSuccesses {
 
 impl Success {
     /// Tries to record this success until it's recorded, another run has stored a result, or
-    /// `patience` has elapsed.
+    /// `retry_timeout` has elapsed.
     async fn record(
         self: Arc<Self>,
         target: LockTarget,
         unrecorded: Arc<UnrecordedSuccesses>,
     ) -> Recording {
         let store = Arc::clone(&target.client.store);
-        let give_up_at = store.clock.now().boot.plus(self.patience);
+        let give_up_at = store.clock.now().boot.plus(self.retry_timeout);
         let mut backoff = store.backoff();
         let mut lost_entries = LostEntries::default();
         let mut warnings = Warnings::default();
@@ -262,9 +262,9 @@ impl Success {
                     unrecorded.remove(&target.name, &self);
                     break Ok(());
                 }
-                Ok(Progress::Overtaken) => {
+                Ok(Progress::Superseded) => {
                     unrecorded.remove(&target.name, &self);
-                    break Err(lost_entries.overtaken_error());
+                    break Err(lost_entries.superseded_error());
                 }
                 Err(error) => error,
             };
@@ -326,7 +326,7 @@ impl Success {
             AcquireOutcome::Acquired(guard) if self.is_superseded(target) => {
                 // The call itself starts the release. The future only reports the outcome.
                 drop(guard.abandon());
-                Ok(Progress::Overtaken)
+                Ok(Progress::Superseded)
             }
             AcquireOutcome::Acquired(guard) => {
                 self.move_to(guard);
@@ -337,7 +337,7 @@ impl Success {
             AcquireOutcome::Busy(snapshot, _) if !self.is_superseded(target) => {
                 Err(Error::busy(*snapshot.info(&target.name)))
             }
-            AcquireOutcome::Busy(..) | AcquireOutcome::Done(_) => Ok(Progress::Overtaken),
+            AcquireOutcome::Busy(..) | AcquireOutcome::Done(_) => Ok(Progress::Superseded),
         }
     }
 
@@ -373,7 +373,7 @@ impl Success {
 
 impl LostEntries {
     /// Returns the error for a success that was overtaken by another run.
-    fn overtaken_error(&self) -> Error {
+    fn superseded_error(&self) -> Error {
         let loss = lost(self.reason.as_ref().expect("only a run without its entry is overtaken"));
         if !self.is_untraceable {
             return loss;

@@ -74,7 +74,7 @@ struct Acquisition {
     /// The token of the last holder that we saw.
     last_holder: Option<FencingToken>,
     outage: StoreOutage,
-    lost_races: u32,
+    conflicts: u32,
 }
 
 impl Acquisition {
@@ -89,7 +89,7 @@ impl Acquisition {
             round: None,
             last_holder: None,
             outage: StoreOutage::default(),
-            lost_races: 0,
+            conflicts: 0,
         }
     }
 
@@ -139,7 +139,7 @@ impl Acquisition {
         let is_over = wait.is_over(now);
 
         match failure {
-            RoundFailure::Busy { info, .. } | RoundFailure::Overtaken { info: Some(info) }
+            RoundFailure::Busy { info, .. } | RoundFailure::Conflict { info: Some(info) }
                 if is_over =>
             {
                 Err(Error::busy(*info))
@@ -159,12 +159,12 @@ impl Acquisition {
                 let next_poll = now.plus(self.polling.next_delay());
                 Ok(free_at.map_or(next_poll, |free_at| next_poll.min(free_at)))
             }
-            RoundFailure::Overtaken { .. } => {
+            RoundFailure::Conflict { .. } => {
                 self.outage.reset();
-                self.lost_races += 1;
+                self.conflicts += 1;
 
                 // We haven't seen a holder, so we can't report the lock as busy.
-                let may_try_again = self.wait == Wait::Try && self.lost_races < MAX_TRY_ROUNDS;
+                let may_try_again = self.wait == Wait::Try && self.conflicts < MAX_TRY_ROUNDS;
                 if is_over && !may_try_again {
                     let name = &self.context.name;
                     let message =

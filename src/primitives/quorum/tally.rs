@@ -36,7 +36,7 @@ pub(super) enum RoundFailure {
     /// renewing, or `None` if the reports don't tell.
     Busy { info: Box<LockInfo>, free_at: Option<BootTime> },
     /// A majority responded, but we lost the race to acquire it. `info` shows the winner, if known.
-    Overtaken { info: Option<Box<LockInfo>> },
+    Conflict { info: Option<Box<LockInfo>> },
     /// Fewer than a majority of the members responded.
     Unreachable { answered: usize, failures: Vec<Error> },
     /// One store uses the name for another primitive, such as a key. Acquiring a majority of the
@@ -177,7 +177,7 @@ impl Tally {
                 let free_at = lease_ends.get(self.majority.saturating_sub(free + 1)).copied();
                 RoundFailure::Busy { info, free_at }
             }
-            (_, info) => RoundFailure::Overtaken { info },
+            (_, info) => RoundFailure::Conflict { info },
         };
         (guards, failure)
     }
