@@ -36,7 +36,7 @@ impl fmt::Debug for Output {
 
 /// The payload of the output record.
 #[derive(Serialize, Deserialize)]
-struct Kept {
+struct StoredOutput {
     token: FencingToken,
     text: String,
 }
@@ -73,7 +73,7 @@ impl Output {
         if text.is_empty() {
             return Ok(());
         }
-        self.replace(Payload::from_serialize(&Kept { token, text })?, token).await
+        self.replace(Payload::from_serialize(&StoredOutput { token, text })?, token).await
     }
 
     /// [Abandons](Run::abandon) a run of this job, and then [stores](Self::keep) `text` for it. A
@@ -109,8 +109,8 @@ impl Output {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn read(&self, token: FencingToken) -> Result<Option<String>> {
-        let kept = self.load().await?.filter(|kept| kept.token == token);
-        Ok(kept.map(|kept| readable_end(&kept.text)))
+        let stored = self.load().await?.filter(|stored| stored.token == token);
+        Ok(stored.map(|stored| readable_end(&stored.text)))
     }
 
     /// Erases the stored text, for example because it contains a secret.
@@ -124,8 +124,8 @@ impl Output {
     /// # Cancel safety
     /// Cancel safe. The text may or may not be erased.
     pub async fn erase(&self) -> Result<bool> {
-        let Some(kept) = self.load().await? else { return Ok(false) };
-        self.replace(Payload::from_json_str("{}")?, kept.token).await?;
+        let Some(stored) = self.load().await? else { return Ok(false) };
+        self.replace(Payload::from_json_str("{}")?, stored.token).await?;
         Ok(true)
     }
 
@@ -137,9 +137,9 @@ impl Output {
         lock.ttl(Self::TIME_LIMIT / 2).queue(false).local_handoff(false)
     }
 
-    async fn load(&self) -> Result<Option<Kept>> {
+    async fn load(&self) -> Result<Option<StoredOutput>> {
         match inspect_readable(&self.lock()).await {
-            Ok(info) => Ok(kept_in(&info)),
+            Ok(info) => Ok(stored_output(&info)),
             // No text can have been stored under an invalid name.
             Err(error) if error.kind() == ErrorKind::InvalidName => Ok(None),
             Err(error) => Err(error),
@@ -152,7 +152,7 @@ impl Output {
             let write = async {
                 let guard = self.lock().acquire().await?;
                 let seen = self.store.last_seen(guard.name()).unwrap_or_default();
-                if kept_in(&seen).is_none_or(|kept| kept.token <= token) {
+                if stored_output(&seen).is_none_or(|stored| stored.token <= token) {
                     guard.set_payload(payload).await?;
                 }
                 // Ignore a failed release: the lease will expire, and the text stays readable
@@ -175,7 +175,7 @@ impl Output {
     }
 }
 
-fn kept_in(info: &LockInfo) -> Option<Kept> {
+fn stored_output(info: &LockInfo) -> Option<StoredOutput> {
     info.payload.as_ref()?.deserialize().ok()
 }
 

@@ -71,11 +71,11 @@ pub(super) enum TryOutcome {
     /// Another worker is running the item.
     Held,
     /// We lost a race for the item.
-    Outrun,
+    Conflict,
     /// The item's next attempt isn't due yet.
     NotDue,
     /// This worker leaves the item's next attempt to other workers.
-    Left,
+    LeftToOthers,
     /// The item's next attempt must wait until no other worker in the team is running.
     Postponed,
 }
@@ -160,9 +160,10 @@ impl Agenda {
                 self.claimed[index as usize] = true;
                 return;
             }
-            TryOutcome::Held | TryOutcome::Outrun | TryOutcome::NotDue | TryOutcome::Left => {
-                self.busy.push_back(index)
-            }
+            TryOutcome::Held
+            | TryOutcome::Conflict
+            | TryOutcome::NotDue
+            | TryOutcome::LeftToOthers => self.busy.push_back(index),
             TryOutcome::Postponed => self.postponed.push(index),
             TryOutcome::Done | TryOutcome::GivenUp => {}
         }
@@ -180,7 +181,7 @@ impl Agenda {
         // Jump to a random position. Workers that moved through the list together would race for
         // every item, and so start their items one at a time. A short queue is cheap to read, so it
         // keeps the caller's order unless we've just run into another worker.
-        let has_met_worker = matches!(outcome, TryOutcome::Held | TryOutcome::Outrun);
+        let has_met_worker = matches!(outcome, TryOutcome::Held | TryOutcome::Conflict);
         if has_met_worker || self.queue.len() > FEW {
             let distance = random() * self.queue.len() as f64;
             self.queue.rotate_left(distance as usize);
@@ -291,11 +292,12 @@ impl Agenda {
     /// [`on_tried`](Self::on_tried).
     pub(super) fn pauses_after(&self, outcome: TryOutcome) -> bool {
         match outcome {
-            TryOutcome::Outrun | TryOutcome::NotDue => true,
+            TryOutcome::Conflict | TryOutcome::NotDue => true,
             TryOutcome::Held => self.waits,
-            // A worker that doesn't wait never pauses after a held item. If a `Left` item stops it
-            // from returning, it must pause here, or it would poll both items in a busy loop.
-            TryOutcome::Left => !self.waits && self.held_in_a_row > 0,
+            // A worker that doesn't wait never pauses after a held item. If a `LeftToOthers` item
+            // stops it from returning, it must pause here, or it would poll both items in a busy
+            // loop.
+            TryOutcome::LeftToOthers => !self.waits && self.held_in_a_row > 0,
             _ => false,
         }
     }

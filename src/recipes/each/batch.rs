@@ -12,7 +12,7 @@ use leaselock::once::{Run, Start};
 use leaselock::{Error, ErrorKind, FencingToken, Result};
 
 use crate::recipes::each::agenda::{Agenda, Step, TryOutcome};
-use crate::recipes::each::blame::{Blame, Decision, Others, Past};
+use crate::recipes::each::blame::{AttemptHistory, Blame, Decision, Others};
 use crate::recipes::each::items::{Index, Items};
 use crate::recipes::each::record::{BatchRecord, Notes};
 use crate::recipes::each::report::{Failure, Progress, Report, describe, last_reason};
@@ -436,7 +436,7 @@ impl Batch {
                 TryOutcome::GivenUp
             }
             Ok(Tried::Refused(Decision::RunAlone, _)) => TryOutcome::Postponed,
-            Ok(Tried::Refused(..)) => TryOutcome::Left,
+            Ok(Tried::Refused(..)) => TryOutcome::LeftToOthers,
             Err(error) => match (error.kind(), error.lock_info()) {
                 (ErrorKind::Busy, Some(info)) if self.settings.store.is_held_by_caller(info) => {
                     return Err(deadlock(&info.name));
@@ -446,7 +446,7 @@ impl Batch {
                 // Another worker won a race for the item, and may have finished since.
                 (ErrorKind::Busy, _) => {
                     self.blame.on_others_acting(Others::Working, self.settings.now());
-                    TryOutcome::Outrun
+                    TryOutcome::Conflict
                 }
                 // One bad record must not keep the other items from running.
                 (ErrorKind::UnreadableRecord | ErrorKind::WrongKind, _) => {
@@ -467,7 +467,10 @@ impl Batch {
         if outcome == TryOutcome::Held {
             self.blame.on_others_acting(Others::Working, now);
         } else if was_polled
-            && matches!(outcome, TryOutcome::Outrun | TryOutcome::NotDue | TryOutcome::Left)
+            && matches!(
+                outcome,
+                TryOutcome::Conflict | TryOutcome::NotDue | TryOutcome::LeftToOthers
+            )
         {
             must_wait |= self.blame.on_quiet_item(self.agenda.polled().len(), now);
         }
@@ -515,17 +518,17 @@ impl Batch {
         let failures = info.history.iter().filter(|it| it.is_run && it.ended == EndReason::Failed);
         let was_tried_here = self.agenda.was_claimed(index);
         let has_failed_in_team = self.team.as_ref().is_some_and(|it| it.has_failed(index as usize));
-        let past = Past {
+        let history = AttemptHistory {
             attempts: info.attempts,
             recent_failures: failures.filter(|hold| self.is_during_call(hold.to)).count(),
             has_crashed: info.last_failure().is_some_and(|hold| hold.ended != EndReason::Failed),
             was_tried_here,
             was_tried_in_call: was_tried_here || has_failed_in_team,
         };
-        if past.recent_failures > 0 && !past.was_tried_here {
-            self.blame.on_trace_of(Others::Working);
+        if history.recent_failures > 0 && !history.was_tried_here {
+            self.blame.on_others_seen(Others::Working);
         }
-        self.blame.decision(past, self.agenda.may_find_new(), self.settings.now())
+        self.blame.decision(history, self.agenda.may_find_new(), self.settings.now())
     }
 
     fn on_started(&mut self, index: Index, run: Run) -> Claim {
@@ -549,7 +552,7 @@ impl Batch {
         } else if was_polled {
             self.blame.on_others_acting(Others::Succeeding, self.settings.now());
         } else if self.is_during_call(done.at) {
-            self.blame.on_trace_of(Others::Succeeding);
+            self.blame.on_others_seen(Others::Succeeding);
         }
     }
 

@@ -47,7 +47,7 @@ const SHORTEST_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The attempt history of an item that has had unsuccessful attempts, but fewer than the limit.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Past {
+pub(super) struct AttemptHistory {
     pub(super) attempts: u32,
     /// How many attempts have failed since this worker started.
     pub(super) recent_failures: usize,
@@ -81,7 +81,7 @@ pub(super) enum Others {
 pub(super) struct Blame {
     max_attempts: Option<u32>,
     /// Whether other workers in the team may be running.
-    is_in_company: bool,
+    has_teammates: bool,
     is_repetition: bool,
     /// Whether the worker waits for items that other workers hold.
     waits: bool,
@@ -108,14 +108,14 @@ struct Streak {
 #[derive(Debug)]
 struct Round {
     began: BootTime,
-    looks_left: usize,
+    polls_left: usize,
 }
 
 impl Blame {
-    pub(super) fn new(settings: &Settings, is_in_company: bool) -> Self {
+    pub(super) fn new(settings: &Settings, has_teammates: bool) -> Self {
         Self {
             max_attempts: settings.max_attempts,
-            is_in_company,
+            has_teammates,
             is_repetition: false,
             waits: settings.waits,
             has_succeeded: false,
@@ -131,55 +131,64 @@ impl Blame {
     /// read for a [`decision`](Self::decision).
     pub(super) fn free_attempts(&self, now: BootTime) -> u32 {
         match self.max_attempts {
-            Some(limit) if self.is_sound() && !self.is_in_company => limit,
-            Some(limit) if !self.must_spare(now) => (limit - 1).max(1),
+            Some(limit) if self.is_sound() && !self.has_teammates => limit,
+            Some(limit) if !self.must_skip_retries(now) => (limit - 1).max(1),
             _ => 1,
         }
     }
 
-    /// Decides what to do about an item with this `past`. `may_find_new` is whether the worker may
-    /// still reach an item that nobody has tried.
-    pub(super) fn decision(&self, past: Past, may_find_new: bool, now: BootTime) -> Decision {
+    /// Decides what to do about an item with this `history`. `may_find_new` is whether the worker
+    /// may still reach an item that nobody has tried.
+    pub(super) fn decision(
+        &self,
+        history: AttemptHistory,
+        may_find_new: bool,
+        now: BootTime,
+    ) -> Decision {
         let is_untested = !self.has_succeeded && self.streak.is_none();
         // Some untested worker has to go first, or none would ever become sound. With an attempt
         // limit, allow that only in a repetition. While the batch is still running, other workers
         // may be sound, and a broken worker would use up an item each time it was restarted.
         let may_begin = self.is_repetition || self.max_attempts.is_none();
-        let must_begin = may_begin && is_untested && !may_find_new && past.recent_failures == 0;
+        let must_begin = may_begin && is_untested && !may_find_new && history.recent_failures == 0;
         let is_trusted = self.is_sound() || must_begin;
 
         let Some(limit) = self.max_attempts else {
-            return match past {
+            return match history {
                 // Always take over after a crash.
-                Past { was_tried_here: false, has_crashed: true, .. } => Decision::Try,
-                Past { was_tried_in_call: true, recent_failures: 2.., .. } => Decision::GiveUp,
-                Past { was_tried_here: false, .. } if is_trusted => Decision::Try,
+                AttemptHistory { was_tried_here: false, has_crashed: true, .. } => Decision::Try,
+                AttemptHistory { was_tried_in_call: true, recent_failures: 2.., .. } => {
+                    Decision::GiveUp
+                }
+                AttemptHistory { was_tried_here: false, .. } if is_trusted => Decision::Try,
                 // An untried item may still show that this worker is sound.
-                Past { was_tried_here: false, .. } if !self.has_succeeded && may_find_new => {
+                AttemptHistory { was_tried_here: false, .. }
+                    if !self.has_succeeded && may_find_new =>
+                {
                     Decision::Leave
                 }
                 // A sound worker may still reach the item, even after this one has returned.
                 _ if self.waits && !self.is_deserted() => Decision::Leave,
                 // No other worker will try the item. Try it only if we might do better than the
                 // earlier attempts.
-                Past { was_tried_here: true, .. } => Decision::GiveUp,
-                Past { recent_failures: 0, .. } => Decision::Try,
-                Past { recent_failures: 1, .. } if is_untested => Decision::Try,
+                AttemptHistory { was_tried_here: true, .. } => Decision::GiveUp,
+                AttemptHistory { recent_failures: 0, .. } => Decision::Try,
+                AttemptHistory { recent_failures: 1, .. } if is_untested => Decision::Try,
                 _ if self.has_succeeded => Decision::Try,
                 _ => Decision::GiveUp,
             };
         };
 
-        let is_last = past.attempts + 1 == limit;
+        let is_last = history.attempts + 1 == limit;
         // Other workers may be busy for hours, and one bad item must not hold up a worker that
         // doesn't wait.
-        let is_in_a_hurry = !self.waits && self.has_succeeded && !self.is_doubtful();
-        if is_last && past.has_crashed && self.is_in_company {
+        let must_not_wait = !self.waits && self.has_succeeded && !self.is_doubtful();
+        if is_last && history.has_crashed && self.has_teammates {
             Decision::RunAlone
         } else if is_trusted
-            || is_in_a_hurry
+            || must_not_wait
             || self.is_deserted()
-            || !(is_last || self.must_spare(now))
+            || !(is_last || self.must_skip_retries(now))
         {
             Decision::Try
         } else {
@@ -188,7 +197,7 @@ impl Blame {
     }
 
     /// Whether the worker is doubtful, and no probe is due.
-    fn must_spare(&self, now: BootTime) -> bool {
+    fn must_skip_retries(&self, now: BootTime) -> bool {
         self.is_doubtful() && self.streak.as_ref().is_some_and(|it| now < it.next_probe)
     }
 
@@ -225,7 +234,7 @@ impl Blame {
 
     /// Called when another worker is running an item, or has just finished an attempt.
     pub(super) fn on_others_acting(&mut self, others: Others, now: BootTime) {
-        self.on_trace_of(others);
+        self.on_others_seen(others);
         self.quiet_since = now;
         self.round = None;
         self.is_deserted = false;
@@ -233,7 +242,7 @@ impl Blame {
 
     /// Called when another worker turns out to have finished an attempt at some point during this
     /// call.
-    pub(super) fn on_trace_of(&mut self, others: Others) {
+    pub(super) fn on_others_seen(&mut self, others: Others) {
         self.others = self.others.max(others);
     }
 
@@ -242,9 +251,9 @@ impl Blame {
     /// Returns `true` if this completes a pass over those items and the worker must keep waiting,
     /// because it isn't deserted yet.
     pub(super) fn on_quiet_item(&mut self, open: usize, now: BootTime) -> bool {
-        let round = self.round.get_or_insert(Round { began: now, looks_left: open.max(1) });
-        round.looks_left -= 1;
-        if round.looks_left > 0 {
+        let round = self.round.get_or_insert(Round { began: now, polls_left: open.max(1) });
+        round.polls_left -= 1;
+        if round.polls_left > 0 {
             return false;
         }
         let quiet_for = round.began.since(self.quiet_since);
@@ -255,7 +264,7 @@ impl Blame {
 
     /// Called once no other worker in the team will run again before this one ends.
     pub(super) fn on_alone(&mut self) {
-        self.is_in_company = false;
+        self.has_teammates = false;
     }
 
     pub(super) fn is_deserted(&self) -> bool {

@@ -77,7 +77,7 @@ pub(super) fn refuse_future_write(info: &LockInfo, now: SystemTime) -> Result<()
 /// Evaluates a job only by the age of its last success. This suits a job that is attempted often
 /// and may fail occasionally.
 pub(super) fn by_age(info: &LockInfo, within: Duration, now: SystemTime) -> JobStatus {
-    let mut verdict = facts(info, now);
+    let mut verdict = base_status(info, now);
     // `refuse_future_write` misses a future success if the record has been written since, for
     // example by a failed run.
     if let Some(success) = &verdict.last_success
@@ -120,7 +120,7 @@ pub(super) fn by_schedule(info: &LockInfo, grace: Option<Duration>, now: SystemT
         return JobStatus {
             health: Health::Late,
             why: Some("its period was forgotten, and no host has started it since".to_owned()),
-            ..facts(info, now)
+            ..base_status(info, now)
         };
     };
     by_periods(info, recorded, grace, now).unwrap_or_else(|error| unreadable(&info.name, &error))
@@ -140,7 +140,7 @@ fn by_periods(
         return Err(Error::new(ErrorKind::UnreadableRecord, message));
     }
     let periods = Periods::new(info, recorded, grace)?;
-    let mut verdict = facts(info, now);
+    let mut verdict = base_status(info, now);
     verdict.periods = periods.latest(now)?;
 
     // If the store has no timestamps, we only have the hosts'. Ignore a success dated in the
@@ -221,7 +221,7 @@ pub(super) fn open_failure(info: &LockInfo) -> Option<&PastHolder> {
 }
 
 /// Returns a status with only the fields that come directly from the record.
-fn facts(info: &LockInfo, now: SystemTime) -> JobStatus {
+fn base_status(info: &LockInfo, now: SystemTime) -> JobStatus {
     let success = info.history.iter().rfind(|hold| {
         let is_success = info.kind.is_some_and(|kind| hold.ended.is_success_of(kind));
         is_success && !is_forgotten(info, hold)
@@ -263,12 +263,12 @@ impl<'a> Activity<'a> {
             Self::Idle => None,
             Self::Running(holder) => {
                 let time = describe_duration(between(holder.acquired_at, now));
-                Some(format!("has been running for {time} on {}", place(&holder.owner)))
+                Some(format!("has been running for {time} on {}", host_name(&holder.owner)))
             }
-            Self::Crashed(holder) => Some(format!("{CRASH} on {}", place(&holder.owner))),
+            Self::Crashed(holder) => Some(format!("{CRASH} on {}", host_name(&holder.owner))),
             Self::Paused(HolderInfo { owner, .. }) => {
                 let note = owner.note.as_ref().map(|note| format!(": {note}")).unwrap_or_default();
-                Some(format!("held by {} on {}{note}", owner.label, place(owner)))
+                Some(format!("held by {} on {}{note}", owner.label, host_name(owner)))
             }
         }
     }
@@ -293,7 +293,7 @@ fn describe_failures(last: &PastHolder, periods: Option<&Periods<'_>>) -> String
     let mut hosts_by_cause: Vec<(String, BTreeSet<&str>)> = Vec::new();
     for failure in of_period.unwrap_or_else(|| vec![last]) {
         let cause = describe_cause(failure);
-        let host = place(&failure.owner);
+        let host = host_name(&failure.owner);
         if let Some((_, hosts)) = hosts_by_cause.iter_mut().find(|(known, _)| *known == cause) {
             hosts.insert(host);
         } else {
@@ -317,7 +317,7 @@ fn describe_cause(failure: &PastHolder) -> String {
     }
 }
 
-fn place(owner: &Owner) -> &str {
+fn host_name(owner: &Owner) -> &str {
     if owner.host.is_empty() { "an unnamed host" } else { &owner.host }
 }
 

@@ -131,7 +131,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace(
             "src/recipes/each/blame.rs",
-            "is_last && past.has_crashed && self.is_in_company",
+            "is_last && history.has_crashed && self.has_teammates",
             "false",
         )],
     },
