@@ -21,7 +21,7 @@ use leaselock::HeldLock;
 use leaselock::inspect::{HolderInfo, LockInfo, LockState, Mode};
 
 use crate::acquire::guard::Tokens;
-use crate::acquire::request::{AcquireRequest, Records, Share};
+use crate::acquire::request::{AcquireRequest, LockMode, Records};
 use crate::output::{exit, format};
 
 /// The variable that lists the outer commands' locks, one `NAME=TOKEN` per line.
@@ -40,7 +40,7 @@ pub(crate) fn held_with(tokens: &Tokens) -> OsString {
 
 /// Returns the locks held by all outer commands.
 pub(crate) fn outer_locks() -> Vec<HeldLock> {
-    let mut values = given_by_ancestors(HELD);
+    let mut values = values_from_ancestors(HELD);
     values.extend(env::var(HELD));
     HeldLock::from_lines(&values.join("\n"))
 }
@@ -48,7 +48,7 @@ pub(crate) fn outer_locks() -> Vec<HeldLock> {
 /// Returns whether an outer `--once` may treat our exit code 0 as success. That no longer applies
 /// once its done file exists.
 pub(crate) fn is_under_outer_once() -> bool {
-    let of_ancestor = || given_by_ancestors(DONE_FILE).into_iter().next().map(OsString::from);
+    let of_ancestor = || values_from_ancestors(DONE_FILE).into_iter().next().map(OsString::from);
     let done_file = env::var_os(DONE_FILE).or_else(of_ancestor).map(PathBuf::from);
     done_file.is_some_and(|file| !file.exists())
 }
@@ -138,7 +138,7 @@ impl SelfDeadlock {
 /// variable, unless it has itself executed a program with a new environment, as in
 /// `leaselock run a -- env -i …`.
 #[cfg(unix)]
-fn given_by_ancestors(variable: &str) -> Vec<String> {
+fn values_from_ancestors(variable: &str) -> Vec<String> {
     use nix::unistd::getppid;
 
     use crate::sys::procfs::{self, ProcessInfo};
@@ -175,7 +175,7 @@ fn given_by_ancestors(variable: &str) -> Vec<String> {
 
 /// Windows has no `run`, so no ancestor can be one.
 #[cfg(windows)]
-fn given_by_ancestors(_variable: &str) -> Vec<String> {
+fn values_from_ancestors(_variable: &str) -> Vec<String> {
     Vec::new()
 }
 
@@ -195,7 +195,7 @@ fn find_blocker(request: &AcquireRequest, info: &LockInfo, held: &[HeldLock]) ->
     }
 
     match request {
-        AcquireRequest::Lock(_, Share::Reader) => {
+        AcquireRequest::Lock(_, LockMode::Reader) => {
             // Readers can share the lock with an outer reader. But they queue behind a waiting
             // writer, which in turn waits for the outer command.
             if outer.iter().any(|holder| holder.mode == Mode::Exclusive) {
@@ -206,7 +206,7 @@ fn find_blocker(request: &AcquireRequest, info: &LockInfo, held: &[HeldLock]) ->
                 None
             }
         }
-        AcquireRequest::Lock(_, Share::Permits(wanted)) => {
+        AcquireRequest::Lock(_, LockMode::Permits(wanted)) => {
             // Count only the outer commands' permits, because other holders will release theirs.
             // The queue is served in order, so a waiter whose permits can never fit blocks us even
             // if ours would fit.

@@ -27,7 +27,7 @@ use crate::output::format;
 #[derive(Debug)]
 pub(crate) enum AcquireRequest {
     /// A plain lock, one side of a read-write lock, or permits of a semaphore.
-    Lock(Lock, Share),
+    Lock(Lock, LockMode),
     /// The right to run a key's work, unless it has already succeeded.
     Once(Once),
     /// Several locks, all or none. The `Vec` has the individual locks, for inspecting their records
@@ -39,7 +39,7 @@ pub(crate) enum AcquireRequest {
 
 /// How much of a lock a request wants.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Share {
+pub(crate) enum LockMode {
     Whole,
     Reader,
     Permits(u32),
@@ -215,17 +215,20 @@ impl AcquireRequest {
 
         let (lock, share) = if let Some(limit) = args.limit {
             let permits = args.permits.unwrap_or(1);
-            (store.semaphore(name, limit).permits(permits), Share::Permits(permits))
+            (store.semaphore(name, limit).permits(permits), LockMode::Permits(permits))
         } else if args.shared {
-            (store.rwlock(name).reader(), Share::Reader)
+            (store.rwlock(name).reader(), LockMode::Reader)
         } else if args.exclusive {
-            (store.rwlock(name).writer(), Share::Whole)
+            (store.rwlock(name).writer(), LockMode::Whole)
         } else if args.is_election {
             // A candidate doesn't take a ticket (a place in the lock's queue), because renewing it
             // would be most of the cost of standing by.
-            return Ok(Self::Lock(store.election(name).options(options).to_lock(), Share::Whole));
+            return Ok(Self::Lock(
+                store.election(name).options(options).to_lock(),
+                LockMode::Whole,
+            ));
         } else {
-            (store.lock(name), Share::Whole)
+            (store.lock(name), LockMode::Whole)
         };
         Ok(Self::Lock(lock.options(options), share))
     }
@@ -270,7 +273,7 @@ impl AcquireRequest {
     /// this in `LEASELOCK_PERMITS`.
     pub(crate) fn permits(&self) -> Option<u32> {
         match self {
-            Self::Lock(_, Share::Permits(permits)) => Some(*permits),
+            Self::Lock(_, LockMode::Permits(permits)) => Some(*permits),
             _ => None,
         }
     }
@@ -332,7 +335,7 @@ impl AcquireRequest {
     pub(crate) fn busy_summary(&self, info: &LockInfo) -> String {
         // The library doesn't list the queue when it builds its error. If the lock had capacity for
         // us, the holders alone wouldn't explain the refusal, so mention the waiters.
-        if !info.waiters.is_empty() || !self.has_room_in(info) {
+        if !info.waiters.is_empty() || !self.can_be_admitted(info) {
             format::lock_summary(info)
         } else if info.holders.is_empty() {
             format!("{} is free, but other waiters are ahead", info.name)
@@ -343,14 +346,14 @@ impl AcquireRequest {
 
     /// Returns whether this request could be admitted alongside the holders in `info`. Always false
     /// for requests that don't queue.
-    fn has_room_in(&self, info: &LockInfo) -> bool {
+    fn can_be_admitted(&self, info: &LockInfo) -> bool {
         match self {
-            Self::Lock(_, Share::Whole) | Self::Locks(..) => info.state == LockState::Free,
-            Self::Lock(_, Share::Reader) => {
+            Self::Lock(_, LockMode::Whole) | Self::Locks(..) => info.state == LockState::Free,
+            Self::Lock(_, LockMode::Reader) => {
                 let is_reader = |holder: &HolderInfo| holder.mode == Mode::Shared;
                 info.kind.is_some() && info.holders.iter().all(is_reader)
             }
-            Self::Lock(_, Share::Permits(wanted)) => {
+            Self::Lock(_, LockMode::Permits(wanted)) => {
                 let held: u32 = info.holders.iter().map(|holder| holder.permits).sum();
                 info.limit.is_some_and(|limit| held.saturating_add(*wanted) <= limit)
             }

@@ -42,10 +42,10 @@ const SUMMARY_TIMEOUT: Duration = Duration::from_secs(10);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(45);
 /// The timeout for cleaning up after an unsuccessful wait. A shorter one exits sooner, but raises
 /// the risk that our ticket or an in-flight write blocks other processes for a TTL.
-pub(crate) const WITHDRAWAL: Duration = Duration::from_secs(5);
+pub(crate) const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for [`shut_down`] after a release. Anything not cleaned up by then is left to
 /// expire.
-pub(crate) const CLEANUP: Duration = Duration::from_secs(2);
+pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Acquires what `request` asks for. A `timeout` of zero does not wait, and `None` waits forever.
 ///
@@ -82,12 +82,12 @@ pub(crate) async fn acquire(
             }
             // If we exited with our ticket still queued, later waiters would have to wait for it to
             // expire.
-            clean_up(request.leave_queue(), signals, WITHDRAWAL).await;
+            clean_up(request.leave_queue(), signals, WITHDRAWAL_TIMEOUT).await;
         }
         // The acquisition was dropped, but may still have a ticket or a write in flight. If we
         // exited now, either could leave the lock held by nobody until the lease expires (hazard
         // H2).
-        AcquireOutcome::Interrupted(_) => shut_down(stores, signals, WITHDRAWAL).await,
+        AcquireOutcome::Interrupted(_) => shut_down(stores, signals, WITHDRAWAL_TIMEOUT).await,
         AcquireOutcome::Acquired(_) | AcquireOutcome::Done(_) => {}
     }
     Ok(outcome)

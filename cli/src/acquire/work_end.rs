@@ -16,7 +16,7 @@ pub(crate) enum WorkEnd {
 impl WorkEnd {
     /// Returns the `EndReason` that the history will show instead of `released`, and the reason
     /// text. Returns `None` if the work succeeded.
-    pub(crate) fn trouble(&self) -> Option<(EndReason, &str)> {
+    pub(crate) fn failure_reason(&self) -> Option<(EndReason, &str)> {
         match self {
             Self::Succeeded => None,
             Self::Failed(reason) => Some((EndReason::Failed, reason)),

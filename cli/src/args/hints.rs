@@ -55,7 +55,7 @@ pub(crate) fn explain(error: &clap::Error) -> Option<CliError> {
     if error.kind() == ErrorKind::UnknownArgument && !unknown.starts_with('-') {
         return None;
     }
-    let hint = instead_of(&unknown)?;
+    let hint = hint_for_unknown(&unknown)?;
     Some(CliError::new(exit::USAGE, format!("there is no {what} {unknown}")).hint(hint))
 }
 
@@ -134,7 +134,7 @@ pub(super) fn with_missing_dashes(words: &[String]) -> Option<String> {
 }
 
 /// Returns our equivalent of a subcommand or option that users know from other tools.
-fn instead_of(unknown: &str) -> Option<&'static str> {
+fn hint_for_unknown(unknown: &str) -> Option<&'static str> {
     Some(match unknown {
         "once" | "once-per" | "cron" | "schedule" => {
             "write `leaselock run --once KEY -- CMD`, or --once-per SCHEDULE instead of --once"

@@ -66,7 +66,7 @@ async fn forget_key(
         },
     };
 
-    let erased = match once.forget(signed(request, args)).await {
+    let erased = match once.forget(with_user_and_reason(request, args)).await {
         Ok(erased) => erased,
         // Here `NotHeld` means that there's no success to forget, so replace its usual hint about
         // holders.
@@ -117,7 +117,7 @@ fn refuse_batch(prefix: &str) -> CliError {
 }
 
 /// Adds the user's identity and reason to the request.
-fn signed(request: Forget, args: &ForgetArgs) -> Forget {
+fn with_user_and_reason(request: Forget, args: &ForgetArgs) -> Forget {
     let request = request.by(format::user_at_host());
     match &args.reason {
         Some(reason) => request.reason(reason),

@@ -158,7 +158,10 @@ fn period_lines(period: &PeriodInfo) -> Vec<String> {
     // a different spelling would run all the items again.
     let (start, mut end) = match Period::from_record(period) {
         Some(recorded) => (recorded.start_text(), recorded.end_text()),
-        None => (spell_firing(period, period.start), spell_firing(period, period.end)),
+        None => (
+            format_period_boundary(period, period.start),
+            format_period_boundary(period, period.end),
+        ),
     };
     let age = clock::age(period.end);
     if !age.is_zero() {
@@ -176,7 +179,7 @@ fn period_lines(period: &PeriodInfo) -> Vec<String> {
 
 /// Formats a period's start or end when the record has no UTC offsets, using this host's rules for
 /// the time zone.
-fn spell_firing(period: &PeriodInfo, time: SystemTime) -> String {
+fn format_period_boundary(period: &PeriodInfo, time: SystemTime) -> String {
     match Schedule::from_record(&period.schedule).and_then(|schedule| schedule.period_at(time)) {
         Ok(next) if next.start() == time => next.start_text(),
         // This host doesn't know the time zone, or has different rules for it.

@@ -304,12 +304,12 @@ pub(crate) fn cut_before_times(line: String, columns: u16) -> String {
     let (start, times) = line.split_at(times_start);
 
     // Reserve at least half the line for the start, which says what we're waiting for.
-    let room = width.saturating_sub(times.width()).max(width / 2);
-    if line.width() <= width || start.width() <= room {
+    let available = width.saturating_sub(times.width()).max(width / 2);
+    if line.width() <= width || start.width() <= available {
         return cut(line, columns);
     }
     let mut start = start.to_owned();
-    while !start.is_empty() && start.width() >= room {
+    while !start.is_empty() && start.width() >= available {
         start.pop();
     }
     cut(format!("{start}…{times}"), columns)
@@ -357,8 +357,8 @@ pub(crate) fn fold(line: &str, indent: usize, width: usize) -> String {
                 lines.push(current.trim_end().to_owned());
             }
             // Reduce the indent if that lets the word fit.
-            let room = width.checked_sub(word.width()).unwrap_or(indent);
-            current = " ".repeat(indent.min(room));
+            let available = width.checked_sub(word.width()).unwrap_or(indent);
+            current = " ".repeat(indent.min(available));
         }
         current.push_str(word);
     }

@@ -107,7 +107,7 @@ fn wait_until_written(messages: MutexGuard<'_, VecDeque<String>>, timeout: Durat
 /// is blocked, the terminal allows the call instead. Only this thread's mask changes, and only
 /// during the call.
 #[cfg(unix)]
-pub(crate) fn without_stopping<T>(call: impl FnOnce() -> nix::Result<T>) -> nix::Result<T> {
+pub(crate) fn with_sigttou_blocked<T>(call: impl FnOnce() -> nix::Result<T>) -> nix::Result<T> {
     use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 
     let before = SigSet::from(Signal::SIGTTOU).thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
@@ -174,7 +174,7 @@ pub(crate) fn write_to(
         }
 
         let chunk = &rest[..rest.len().min(max_chunk)];
-        match without_stopping(|| nix::unistd::write(output, chunk)) {
+        match with_sigttou_blocked(|| nix::unistd::write(output, chunk)) {
             Ok(written @ 1..) => rest = &rest[written..],
             // A signal interrupted us, or another process made `output` non-blocking. The reader is
             // still there, so poll again.

@@ -26,7 +26,7 @@ pub(crate) struct DoneDirectory {
     candidates: Vec<PathBuf>,
     /// A pipe containing a single byte, inherited by all the worker processes of `each`. Only the
     /// worker that reads the byte warns that the directory couldn't be created.
-    right_to_warn: Rc<PipeReader>,
+    warning_permit: Rc<PipeReader>,
 }
 
 impl DoneDirectory {
@@ -48,7 +48,7 @@ impl DoneDirectory {
 
         let (reader, mut writer) = io::pipe()?;
         writer.write_all(&[0])?;
-        Ok(Self { candidates, right_to_warn: Rc::new(reader) })
+        Ok(Self { candidates, warning_permit: Rc::new(reader) })
     }
 
     /// Returns a separate directory for one worker or item. If they shared a directory, one item's
@@ -74,7 +74,7 @@ impl DoneDirectory {
             }
         }
 
-        let may_warn = self.right_to_warn.as_ref().read_exact(&mut [0]).is_ok();
+        let may_warn = self.warning_permit.as_ref().read_exact(&mut [0]).is_ok();
         if may_warn {
             format::print_status(&format!(
                 "CMD gets no LEASELOCK_DONE_FILE ({}); hint: set TMPDIR to a writable directory",

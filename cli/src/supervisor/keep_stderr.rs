@@ -49,11 +49,11 @@ pub(super) async fn store(
 /// until a termination signal. If the child `was_stopped` or we've been asked to exit, we wait at
 /// most `WAIT_AFTER_STOP`.
 pub(super) async fn pass_on_rest(capture: &Capture, was_stopped: bool, signals: &mut Signals) {
-    let is_in_a_hurry = was_stopped || signals.asked_to_end();
+    let has_timeout = was_stopped || signals.asked_to_end();
     tokio::select! {
         biased;
         () = capture.flush() => {}
-        () = clock::sleep(WAIT_AFTER_STOP), if is_in_a_hurry => {}
-        _ = signals.termination_signal(), if !is_in_a_hurry => {}
+        () = clock::sleep(WAIT_AFTER_STOP), if has_timeout => {}
+        _ = signals.termination_signal(), if !has_timeout => {}
     }
 }

@@ -433,7 +433,7 @@ impl<'a> Supervisor<'a> {
             was_stopped_for_lease: self.was_stopped_for_lease,
             stop_signal: self.stop_signal,
             left_work_behind: self.left_work_behind,
-            has_said_done: self.has_child_said_done(),
+            has_done_file: self.done_file_exists(),
             lease_end_cause: self.lease_end_cause.take(),
             had_terminal,
         }
@@ -462,7 +462,7 @@ impl<'a> Supervisor<'a> {
             self.alert("the watchdog is dead: the command keeps running, and the lease expires");
             return Ok(Outcome::WatchdogDied {
                 holders_to_free: Vec::new(),
-                has_said_done: self.has_child_said_done(),
+                has_done_file: self.done_file_exists(),
             });
         }
 
@@ -475,10 +475,10 @@ impl<'a> Supervisor<'a> {
         // If any process may have survived, make the next holder wait for the lease to expire
         // (hazard H42).
         let holders_to_free = if work_is_over { self.lease.holders() } else { Vec::new() };
-        Ok(Outcome::WatchdogDied { holders_to_free, has_said_done: self.has_child_said_done() })
+        Ok(Outcome::WatchdogDied { holders_to_free, has_done_file: self.done_file_exists() })
     }
 
-    fn has_child_said_done(&self) -> bool {
+    fn done_file_exists(&self) -> bool {
         self.done_file.as_ref().is_some_and(|file| file.path().exists())
     }
 

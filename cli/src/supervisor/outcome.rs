@@ -22,7 +22,7 @@ pub(crate) enum Outcome {
         /// expire, for example because a process may have survived.
         holders_to_free: Vec<HolderId>,
         /// As in [`ChildEnd`].
-        has_said_done: bool,
+        has_done_file: bool,
     },
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct ChildEnd {
     pub(crate) left_work_behind: bool,
     /// Whether the child of `--once` created its `LEASELOCK_DONE_FILE`. If so, its work counts as
     /// complete no matter how it ended.
-    pub(crate) has_said_done: bool,
+    pub(crate) has_done_file: bool,
     /// Set if we told the user that the lease was ending. This doesn't imply that we stopped the
     /// child: it may have finished first, or run with `--on-lost warn`.
     pub(crate) lease_end_cause: Option<LeaseEndCause>,
@@ -59,7 +59,7 @@ impl ChildEnd {
 
     /// Returns the outcome to record in the lock's history.
     pub(crate) fn work_end(&self) -> WorkEnd {
-        if self.has_said_done {
+        if self.has_done_file {
             return WorkEnd::Succeeded;
         }
 

@@ -122,7 +122,7 @@ impl Report {
         if self.is_recorded {
             object["recorded"] = true.into();
         }
-        if let Some((ended, reason)) = self.work_end.trouble() {
+        if let Some((ended, reason)) = self.work_end.failure_reason() {
             object["ended"] = ended.as_str().into();
             object["reason"] = reason.into();
         }

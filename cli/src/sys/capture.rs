@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 use crate::output::stdout::PIPE_BYTES;
 use crate::output::{stderr, stdout};
 
-/// How often the idle thread checks whether our stderr has lost its reader, or `take_end` has read
+/// How often the idle thread checks whether our stderr has lost its reader, or `take_tail` has read
 /// output for it to forward.
 const IDLE_MILLISECONDS: u8 = 100;
 
@@ -76,7 +76,7 @@ impl Capture {
     }
 
     /// Returns the tail of the output written since the last call. Never blocks.
-    pub(crate) fn take_end(&self) -> String {
+    pub(crate) fn take_tail(&self) -> String {
         let mut state = self.state();
         state.read();
         String::from_utf8_lossy(&std::mem::take(&mut state.end)).into_owned()

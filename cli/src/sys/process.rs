@@ -46,7 +46,7 @@ pub(crate) fn fork() -> nix::Result<ForkResult> {
 }
 
 /// Allocates `count` zeroed atomics in memory shared with all processes that we fork from now on.
-pub(crate) fn shared_numbers(count: NonZeroUsize) -> nix::Result<&'static [AtomicUsize]> {
+pub(crate) fn shared_atomics(count: NonZeroUsize) -> nix::Result<&'static [AtomicUsize]> {
     let bytes = count.saturating_mul(const { NonZeroUsize::new(size_of::<usize>()).unwrap() });
     let protection = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
     // SAFETY: the kernel chooses the address, so the mapping replaces nothing.

@@ -57,7 +57,7 @@ impl Terminal {
         if let Some(device) = &self.device {
             // If we're in the background, this call would normally stop us with SIGTTOU. An error
             // means that the group or the terminal is gone.
-            let _ = stderr::without_stopping(|| tcsetpgrp(device.as_fd(), group));
+            let _ = stderr::with_sigttou_blocked(|| tcsetpgrp(device.as_fd(), group));
         }
     }
 

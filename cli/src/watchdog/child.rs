@@ -54,7 +54,7 @@ pub(super) fn start(
     }
 
     let watchdog = getpid();
-    let pid_variables = variables_that_name(getppid());
+    let pid_variables = variables_with_pid(getppid());
     process::before_exec(&mut command, move || {
         // A separate process group can be signalled or given the terminal without affecting the
         // watchdog.
@@ -90,7 +90,7 @@ pub(super) fn start(
 
 /// Returns the systemd variables that contain the pid of `supervisor`. A variable with any other
 /// pid was meant for one of our ancestors, and the child must keep ignoring it.
-fn variables_that_name(supervisor: Pid) -> Vec<&'static str> {
+fn variables_with_pid(supervisor: Pid) -> Vec<&'static str> {
     let pid = supervisor.to_string();
     let names_supervisor = |name: &&str| std::env::var(name).is_ok_and(|value| value == pid);
     SYSTEMD_PID_VARIABLES.into_iter().filter(names_supervisor).collect()

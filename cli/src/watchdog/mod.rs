@@ -272,14 +272,14 @@ async fn end_after_supervisor_died(
 
     // With `--on-lost warn`, the user has asked us never to stop the child. It keeps running, so
     // the lock must not be freed early.
-    let (work_is_over, fate) = if policy.stops_child() {
+    let (work_is_over, consequence) = if policy.stops_child() {
         (enforcer.end_after_crash().await, "was stopped")
     } else {
         (false, "keeps running without the lock")
     };
 
     // Print this even with `-q`, because no other process is left to say why the job ended.
-    format::print_status(&format!("{lock_name}: leaselock was killed: the command {fate}"));
+    format::print_status(&format!("{lock_name}: leaselock was killed: the command {consequence}"));
     work_is_over
 }
 

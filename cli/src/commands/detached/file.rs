@@ -4,7 +4,8 @@
 //! The file tells a later command which store to contact using the user's credentials. An attacker
 //! who can plant or modify it, for example in a shared CI workspace, must not be able to redirect
 //! those credentials to their own server. We therefore read only files that the user owns, and even
-//! then accept only a URL that names a bucket rather than a server (see [`fault_of_store`]).
+//! then accept only a URL that names a bucket rather than a server (see
+//! [`untrusted_store_reason`]).
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -50,8 +51,8 @@ impl Handle {
         })
     }
 
-    /// Reads a handle file. The caller must check its store with [`fault_of_store`] before opening
-    /// that store.
+    /// Reads a handle file. The caller must check its store with [`untrusted_store_reason`]
+    /// before opening that store.
     ///
     /// # Errors
     /// Fails if the file is unreadable, isn't a handle, or may have been written by another user.
@@ -120,7 +121,7 @@ impl Handle {
 /// `s3://`, `gs://` and `az://` URLs contain only a bucket name, which the provider resolves. The
 /// owner of a malicious bucket would see our requests but not our credentials, whereas a malicious
 /// host would receive both.
-pub(super) fn fault_of_store(text: &str) -> Option<&'static str> {
+pub(super) fn untrusted_store_reason(text: &str) -> Option<&'static str> {
     // Let the library reject an invalid URL, since it has a better message.
     let url = Url::parse(text).ok()?;
     let host = url.host_str().unwrap_or_default();
@@ -227,7 +228,7 @@ fn already_exists_error(path: &Path) -> CliError {
     let shown = shown(path);
     let failure = CliError::new(exit::USAGE, format!("{shown} already exists"));
     let fault = match Handle::read(path) {
-        Ok(handle) => fault_of_store(&handle.store).map(str::to_owned),
+        Ok(handle) => untrusted_store_reason(&handle.store).map(str::to_owned),
         Err(unusable) => Some(unusable.message),
     };
     match fault {
@@ -287,7 +288,7 @@ mod tests {
             "s4://b",
             "no url",
         ] {
-            assert_eq!(fault_of_store(url), None, "{url}");
+            assert_eq!(untrusted_store_reason(url), None, "{url}");
         }
         for url in [
             "memory:///",
@@ -305,7 +306,7 @@ mod tests {
             "abfss://c@a.z1.dfs.fabric.microsoft.com/p",
             "abfss://c:password@a.dfs.core.windows.net/p",
         ] {
-            assert!(fault_of_store(url).is_some(), "{url}");
+            assert!(untrusted_store_reason(url).is_some(), "{url}");
         }
     }
 

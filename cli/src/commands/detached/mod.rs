@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::acquire::guard::AnyGuard;
 use crate::acquire::nested;
-use crate::acquire::request::{AcquireOutcome, AcquireRequest, Share, owner_options};
+use crate::acquire::request::{AcquireOutcome, AcquireRequest, LockMode, owner_options};
 use crate::acquire::wait;
 use crate::args::{AcquireArgs, GlobalArgs, HandleArgs, ReleaseArgs, RenewArgs};
 use crate::commands::detached::file::{Handle, TempHandleFile};
@@ -47,7 +47,7 @@ pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u
     let lock = store.lock(&args.lock).options(options);
 
     let stores = [store.clone()];
-    let request = AcquireRequest::Lock(lock, Share::Whole);
+    let request = AcquireRequest::Lock(lock, LockMode::Whole);
     let timeout = args.busy.timeout();
     let ended = match wait::acquire(&stores, &request, timeout, &mut signals, global.quiet).await {
         Ok(AcquireOutcome::Acquired(AnyGuard::Lock(guard))) => {
@@ -67,7 +67,7 @@ pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u
 
     // If we waited in the queue, the deletion of our ticket is still in flight. Shutting down
     // doesn't affect a detached lease.
-    wait::shut_down(&stores, &mut signals, wait::WITHDRAWAL).await;
+    wait::shut_down(&stores, &mut signals, wait::WITHDRAWAL_TIMEOUT).await;
     ended
 }
 
@@ -245,7 +245,7 @@ async fn open_store_of_handle(
         // A forged file must not be able to redirect the user's credentials to another server.
         // In-memory stores are rejected too: we'd open an empty one and conclude that the lease was
         // lost.
-        if let Some(fault) = file::fault_of_store(&handle.store) {
+        if let Some(fault) = file::untrusted_store_reason(&handle.store) {
             let message = format!("refusing {}: {fault}", path.display());
             return Err(CliError::new(exit::CONFIGURATION, message)
                 .hint("name the lock's store with --store or LEASELOCK_STORE"));

@@ -32,7 +32,7 @@ use crate::clock;
 use crate::commands::each::progress::Display;
 use crate::commands::each::relay::Relay;
 use crate::commands::each::tally::Tally;
-use crate::commands::each::team::Board;
+use crate::commands::each::team::SharedState;
 use crate::commands::each::worker::{BatchOptions, FromWorker, Parent};
 use crate::commands::run;
 use crate::config::open;
@@ -86,7 +86,7 @@ pub(crate) fn each(mut global: GlobalArgs, args: EachArgs) -> Result<u8, CliErro
         ..RunArgs::default()
     };
     let job = run::plan_job(JobKind::Run, &global, &run_args)?;
-    template::check_habits(&run_args.command)?;
+    template::check_common_mistakes(&run_args.command)?;
     let items = items::read(args.null)?;
     if args.dry_run {
         return block_on(dry_run(&job, options, &items));
@@ -131,7 +131,7 @@ struct Workers {
     /// the pipe closes only once the watchdog has cleaned up.
     pipes: Vec<PipeReader>,
     relay: Option<Relay>,
-    board: Board,
+    shared: SharedState,
     /// Never written to. The workers detect the parent's death when this pipe closes.
     _lifeline: PipeWriter,
 }
@@ -147,9 +147,9 @@ fn fork_workers(count: usize, item_count: usize, relay: Option<Relay>) -> io::Re
     let _ = setrlimit(Resource::RLIMIT_NOFILE, needed, most_files);
 
     let (lifeline, kept_open) = io::pipe()?;
-    let board = Board::new(count, item_count)?;
+    let shared = SharedState::new(count, item_count)?;
     let mut workers =
-        Workers { pids: Vec::new(), pipes: Vec::new(), relay, board, _lifeline: kept_open };
+        Workers { pids: Vec::new(), pipes: Vec::new(), relay, shared, _lifeline: kept_open };
     for number in 0..count {
         let (from_worker, to_parent) = io::pipe()?;
         let output = workers.relay.as_mut().map(Relay::add_worker).transpose()?;
@@ -165,7 +165,7 @@ fn fork_workers(count: usize, item_count: usize, relay: Option<Relay>) -> io::Re
                 // Close this process's copy of the write end, or the lifeline would never close.
                 drop(workers);
                 setrlimit(Resource::RLIMIT_NOFILE, open_files, most_files)?;
-                return Ok(Role::Worker(Parent { to_parent, lifeline, board, number }));
+                return Ok(Role::Worker(Parent { to_parent, lifeline, shared, number }));
             }
         }
     }
@@ -180,7 +180,7 @@ fn run_parent(
     item_count: usize,
 ) -> Result<u8, CliError> {
     let mut tally = Tally::new(item_count, workers.pids.len());
-    let display = block_on(follow(job, &mut workers, has_bar, &mut tally))?;
+    let display = block_on(supervise_workers(job, &mut workers, has_bar, &mut tally))?;
     for pid in workers.pids {
         // Its pipe has closed, so it has exited. It has already reported everything we need.
         let _ = waitpid(pid, None);
@@ -203,7 +203,7 @@ fn run_parent(
 }
 
 /// Collects the workers' reports and forwards signals to them, until all of them have exited.
-async fn follow(
+async fn supervise_workers(
     job: &Job<'_>,
     workers: &mut Workers,
     has_bar: bool,
@@ -239,7 +239,7 @@ async fn follow(
             }
             message = messages.next() => match message {
                 Some((worker, Some(message))) => tally.on_message(worker, message),
-                Some((worker, None)) => workers.board.on_ended(worker),
+                Some((worker, None)) => workers.shared.on_ended(worker),
                 None => return Ok(display),
             },
             () = clock::sleep(TICK) => {}

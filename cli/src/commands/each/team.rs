@@ -20,7 +20,7 @@ const HAS_FAILED: usize = 1;
 const HAS_SUCCEEDED: usize = 2;
 
 #[derive(Clone, Copy)]
-pub(super) struct Board {
+pub(super) struct SharedState {
     failures: &'static AtomicUsize,
     states: &'static [AtomicUsize],
     /// One set of flags per item. Only the pages that are touched use memory.
@@ -28,21 +28,21 @@ pub(super) struct Board {
 }
 
 struct Member {
-    board: Board,
+    shared: SharedState,
     worker: usize,
 }
 
-impl Board {
+impl SharedState {
     /// Allocates the shared memory. Must be called before the workers are forked.
     pub(super) fn new(workers: usize, items: usize) -> io::Result<Self> {
-        let numbers = process::shared_numbers(NonZeroUsize::MIN.saturating_add(workers + items))?;
+        let numbers = process::shared_atomics(NonZeroUsize::MIN.saturating_add(workers + items))?;
         let (states, flags) = numbers[1..].split_at(workers);
         Ok(Self { failures: &numbers[0], states, flags })
     }
 
     /// Returns `worker`'s handle to the team, or `None` if it's the only worker.
     pub(super) fn team_of(self, worker: usize) -> Option<Box<dyn Team>> {
-        if self.states.len() > 1 { Some(Box::new(Member { board: self, worker })) } else { None }
+        if self.states.len() > 1 { Some(Box::new(Member { shared: self, worker })) } else { None }
     }
 
     /// Marks `worker` as ended. The parent calls this too, because a killed worker can't.
@@ -53,7 +53,7 @@ impl Board {
 
 impl Team for Member {
     fn size(&self) -> usize {
-        self.board.states.len()
+        self.shared.states.len()
     }
 
     fn number(&self) -> usize {
@@ -61,26 +61,26 @@ impl Team for Member {
     }
 
     fn count_failure(&self, item: usize) {
-        self.board.failures.fetch_add(1, SeqCst);
-        self.board.flags[item].fetch_or(HAS_FAILED, SeqCst);
+        self.shared.failures.fetch_add(1, SeqCst);
+        self.shared.flags[item].fetch_or(HAS_FAILED, SeqCst);
     }
 
     fn count_success(&self, item: usize) -> bool {
-        let before = self.board.flags[item].fetch_or(HAS_SUCCEEDED, SeqCst);
+        let before = self.shared.flags[item].fetch_or(HAS_SUCCEEDED, SeqCst);
         before & HAS_SUCCEEDED == 0
     }
 
     fn has_failed(&self, item: usize) -> bool {
-        self.board.flags[item].load(SeqCst) & HAS_FAILED != 0
+        self.shared.flags[item].load(SeqCst) & HAS_FAILED != 0
     }
 
     fn failures(&self) -> usize {
-        self.board.failures.load(SeqCst)
+        self.shared.failures.load(SeqCst)
     }
 
     /// If several workers want to run alone, the lowest-numbered one goes first.
     fn try_run_alone(&mut self) -> bool {
-        let (earlier, rest) = self.board.states.split_at(self.worker);
+        let (earlier, rest) = self.shared.states.split_at(self.worker);
         rest[0].store(WANTS_TO_RUN_ALONE, SeqCst);
         earlier.iter().all(|state| state.load(SeqCst) == ENDED)
             && rest.iter().all(|state| state.load(SeqCst) != WORKING)
@@ -89,6 +89,6 @@ impl Team for Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        self.board.on_ended(self.worker);
+        self.shared.on_ended(self.worker);
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn command_for(item: &str, template: &[OsString]) -> Vec<OsString> {
 /// command might succeed anyway, and the corrected command would then find every item already done.
 ///
 /// Also rejects `{}` inside a shell script, where the shell would execute the item as code.
-pub(super) fn check_habits(template: &[OsString]) -> Result<(), CliError> {
+pub(super) fn check_common_mistakes(template: &[OsString]) -> Result<(), CliError> {
     for word in template {
         if let Some(separator) = LIST_SEPARATORS.iter().find(|separator| word == *separator) {
             let message = format!("`each` reads its items from stdin, and not after {separator}");

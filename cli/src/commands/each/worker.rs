@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::acquire::guard::AnyGuard;
 use crate::acquire::{nested, request, wait};
-use crate::commands::each::team::Board;
+use crate::commands::each::team::SharedState;
 use crate::commands::each::template;
 use crate::commands::run;
 use crate::output::exit::{self, CliError};
@@ -34,8 +34,8 @@ pub(super) struct Parent {
     pub(super) to_parent: PipeWriter,
     /// Reaches EOF when the parent dies.
     pub(super) lifeline: PipeReader,
-    pub(super) board: Board,
-    /// This worker's index on the board.
+    pub(super) shared: SharedState,
+    /// This worker's index in the shared state.
     pub(super) number: usize,
 }
 
@@ -85,7 +85,7 @@ pub(super) fn run(
             let end = block_on(async {
                 tokio::select! {
                     biased;
-                    error = parent.follow_into_death() => Err(run::watchdog_error(error)),
+                    error = parent.die_with_parent() => Err(run::watchdog_error(error)),
                     end = work(&job, options, items, &watchdog, parent, &mut ctrl_c) => end,
                 }
             });
@@ -114,7 +114,7 @@ impl Parent {
     /// item, just as when `run` is killed.
     ///
     /// Returns only if the parent can't be monitored.
-    async fn follow_into_death(&self) -> io::Error {
+    async fn die_with_parent(&self) -> io::Error {
         let mut lifeline = match Receiver::<()>::new(&self.lifeline) {
             Ok(lifeline) => lifeline,
             Err(error) => return error,
@@ -151,7 +151,7 @@ async fn work(
     let each = options.each(job, &store).on_progress(move |progress| {
         protocol::send(&to_parent, &FromWorker::Progress(progress));
     });
-    let batch = each.start_in(items, parent.board.team_of(parent.number))?;
+    let batch = each.start_in(items, parent.shared.team_of(parent.number))?;
 
     let mut worker = Worker { job, store, batch, signals, watchdog, ctrl_c: None };
     // The library also reads `LEASELOCK_HELD`, but would miss an outer command on the other side of
@@ -164,8 +164,12 @@ async fn work(
     // watchdog is dead, some of the child's processes may have survived, so we have to let the
     // lease expire instead.
     if watchdog.is_alive() {
-        wait::shut_down(slice::from_ref(&worker.store), &mut worker.signals, wait::WITHDRAWAL)
-            .await;
+        wait::shut_down(
+            slice::from_ref(&worker.store),
+            &mut worker.signals,
+            wait::WITHDRAWAL_TIMEOUT,
+        )
+        .await;
     }
     end
 }
@@ -240,7 +244,7 @@ impl Worker<'_> {
                 Err(CliError::new(exit::LOST, "a worker stopped because its watchdog is dead"))
             }
             Ok(_) => {
-                let Some((ended, reason)) = summary.report.work_end().trouble() else {
+                let Some((ended, reason)) = summary.report.work_end().failure_reason() else {
                     return Ok(());
                 };
                 job.inform(&format::printable(&format!("attempt {attempt} {ended}: {reason}")));

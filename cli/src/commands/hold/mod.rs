@@ -134,7 +134,7 @@ impl Holder<'_> {
                     self.inform(
                         "not acquired: a line arrived or a pipe closed before the event `held`",
                     );
-                    wait::shut_down(&stores, &mut self.signals, wait::WITHDRAWAL).await;
+                    wait::shut_down(&stores, &mut self.signals, wait::WITHDRAWAL_TIMEOUT).await;
                     return Ok(exit::BUSY);
                 }
                 outcome = wait::acquire(&stores, &request, timeout, signals, quiet) => outcome,
@@ -174,7 +174,7 @@ impl Holder<'_> {
         };
 
         // Otherwise a ticket, or an entry in a quorum's slow store, would linger until it expired.
-        wait::shut_down(&stores, &mut self.signals, wait::CLEANUP).await;
+        wait::shut_down(&stores, &mut self.signals, wait::CLEANUP_TIMEOUT).await;
         ended
     }
 

@@ -113,7 +113,7 @@ impl Campaign<'_> {
             }
             // Otherwise a ticket, or an entry in a quorum's slow store, would linger until it
             // expired.
-            wait::shut_down(&self.stores, &mut self.signals, wait::CLEANUP).await;
+            wait::shut_down(&self.stores, &mut self.signals, wait::CLEANUP_TIMEOUT).await;
         }
         last_term.map(TermEnd::exit_code)
     }
@@ -185,7 +185,7 @@ impl Campaign<'_> {
 
             let outcome = match outcome {
                 Ok(outcome) => outcome,
-                Err(error) if self.outlasts(&error) => {
+                Err(error) if self.should_retry(&error) => {
                     self.job.alert(&format!("{}: still campaigning", error.message));
                     tokio::select! {
                         biased;
@@ -215,7 +215,7 @@ impl Campaign<'_> {
     /// An election waits out any outage, because otherwise all candidates would give up together
     /// and there would be no leader afterwards. The exception is a store that has never responded:
     /// its address may be wrong, and the user needs to know.
-    fn outlasts(&self, error: &CliError) -> bool {
+    fn should_retry(&self, error: &CliError) -> bool {
         self.job.kind == JobKind::Election
             && error.code == exit::UNAVAILABLE
             && self.stores.iter().all(Store::has_responded)

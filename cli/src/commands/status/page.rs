@@ -69,7 +69,7 @@ Times are in UTC. The bar of a run that died ends where another host noticed tha
 fn row(job: &JobStatus) -> String {
     let [name, state, strip, age, why] = table::cells(job).map(|cell| escape(&cell));
     let class = if job.is_ok { "fine" } else { "attention" };
-    let output = job.output.as_deref().map(|text| format!("<pre>{}</pre>", end_of(text)));
+    let output = job.output.as_deref().map(|text| format!("<pre>{}</pre>", output_tail(text)));
     let output = output.unwrap_or_default();
     format!(
         r#"<tr class="{class}"><td class="name">{name}<td class="state">{state}<td class="strip">{strip}<td class="age">{age}<td class="why">{why}{output}
@@ -78,7 +78,7 @@ fn row(job: &JobStatus) -> String {
 }
 
 /// Formats the last lines of `output` as HTML. They usually include the cause of a failure.
-fn end_of(output: &str) -> String {
+fn output_tail(output: &str) -> String {
     let lines: Vec<_> = table::last_lines(output).iter().map(|line| escape(line)).collect();
     lines.join("\n")
 }

@@ -39,7 +39,13 @@ pub(super) fn render(shown: &[&JobStatus], total: usize) -> String {
 /// Returns a job's cells, in the order of [`HEADING`].
 pub(super) fn cells(job: &JobStatus) -> [String; 5] {
     let age = job.age.map_or("-".to_owned(), |age| format!("{} ago", format::duration(age)));
-    [job.name.clone(), job.health.to_string(), strip(job), age, job.why.clone().unwrap_or_default()]
+    [
+        job.name.clone(),
+        job.health.to_string(),
+        period_symbols(job),
+        age,
+        job.why.clone().unwrap_or_default(),
+    ]
 }
 
 /// Formats a summary such as `5 of 7 need attention`.
@@ -53,14 +59,14 @@ pub(super) fn tally(needing_attention: usize, total: usize) -> String {
 }
 
 /// Returns one symbol for each recent period.
-fn strip(job: &JobStatus) -> String {
+fn period_symbols(job: &JobStatus) -> String {
     if job.periods.is_empty() {
         return "-".to_owned();
     }
-    job.periods.iter().map(|period| sign(period.outcome)).collect()
+    job.periods.iter().map(|period| symbol(period.outcome)).collect()
 }
 
-fn sign(outcome: PeriodOutcome) -> char {
+fn symbol(outcome: PeriodOutcome) -> char {
     match outcome {
         PeriodOutcome::Succeeded => '+',
         PeriodOutcome::Failed => 'x',
