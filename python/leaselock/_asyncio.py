@@ -21,7 +21,7 @@ from __future__ import annotations
 from contextvars import ContextVar
 
 from ._caller import Caller, get_if_imported
-from ._calls import end_of, outcome_of_async
+from ._calls import completion_future, outcome_of_async
 from ._public_names import keep_first_namespace
 from .errors import Lost
 
@@ -44,7 +44,7 @@ WITHDRAWAL_TIMEOUT = 2
 ON_EXIT: ContextVar[Callable[[SystemExit], None] | None] = ContextVar("leaselock exit", default=None)
 
 
-async def await_turn(call: Call[Any], stores: list[BaseStore], names: list[str]) -> Any:
+async def await_or_withdraw(call: Call[Any], stores: list[BaseStore], names: list[str]) -> Any:
     """Await the outcome of a call that may wait in the queues for `names`.
 
     If the task is cancelled, leave those queues before re-raising. A serverless
@@ -58,7 +58,7 @@ async def await_turn(call: Call[Any], stores: list[BaseStore], names: list[str])
     except asyncio.CancelledError:
         # A second cancellation interrupts this wait, but not the cleanup. Unlike `asyncio.wait_for`, `asyncio.wait`
         # doesn't start a task, which `asyncio.run` might not await on exit.
-        withdrawals = [end_of(store._handle().flush(name)) for store in stores for name in names]
+        withdrawals = [completion_future(store._handle().flush(name)) for store in stores for name in names]
         if withdrawals:
             await asyncio.wait(withdrawals, timeout=WITHDRAWAL_TIMEOUT)
         raise

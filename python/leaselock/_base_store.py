@@ -31,7 +31,7 @@ OPENED_KINDS: set[tuple[int, str]] = set()
 
 #: How long to hold the GIL while opening the first store of each kind, in seconds. Opening takes milliseconds, unless a
 #: file system hangs.
-FIRST_OPEN_LIMIT = 1.0
+FIRST_OPEN_TIMEOUT = 1.0
 
 
 @without_annotations
@@ -76,7 +76,7 @@ class BaseStore:
         # through would wait forever for that to finish. Holding the GIL stops other threads from forking.
         kind = (process_number(), url.partition(":")[0])
         if kind not in OPENED_KINDS:
-            opening.wait_with_gil(FIRST_OPEN_LIMIT)
+            opening.wait_with_gil(FIRST_OPEN_TIMEOUT)
         opened = wait(opening)
         OPENED_KINDS.add(kind)
         # Another thread may have opened the store in the meantime. All threads must share one handle, or a shutdown

@@ -90,7 +90,7 @@ def outcome_of(call: Call[Any]) -> Any:
 
 async def outcome_of_async(call: Call[Any]) -> Any:
     try:
-        await end_of(call)
+        await completion_future(call)
         return call.outcome()
     except BaseException:
         call.cancel()
@@ -141,7 +141,7 @@ def wait_at_most(call: Call[Any], seconds: float, sleep: Callable[[float], objec
     return True
 
 
-def end_of(call: Call[Any]) -> asyncio.Future[None]:
+def completion_future(call: Call[Any]) -> asyncio.Future[None]:
     """Start `call` in the background, and return a future for its completion."""
     import asyncio
 

@@ -63,19 +63,19 @@ class Decorated:
     ) -> list[str]:
         """Return the names for one call, by filling in each of `templates`."""
         values = self.values(arguments, named)
-        doubtful = self._doubtful_parameters(arguments, named)
+        ambiguous = self._ambiguous_parameters(arguments, named)
         for template in templates:
             for field in template.fields:
-                if field in doubtful:
+                if field in ambiguous:
                     raise self._refusal(f"which one is the {field!r} in {template.text!r}", f"pass {field} by name")
         return [template.fill(values, check) for template in templates]
 
-    def refuse_doubtful_fingerprint(self, arguments: Any, named: Any) -> None:
+    def refuse_ambiguous_fingerprint(self, arguments: Any, named: Any) -> None:
         """Raise `TypeError` if an inner decorator could shift any argument.
 
         We can't see which arguments a fingerprint uses, so assume it uses all.
         """
-        if self._doubtful_parameters(arguments, named):
+        if self._ambiguous_parameters(arguments, named):
             raise self._refusal("which ones the fingerprint should get", "pass the arguments by name")
 
     def values(self, arguments: Any, named: Any) -> dict[str, Any]:
@@ -108,7 +108,7 @@ class Decorated:
     def _name(self) -> str:
         return getattr(self._work, "__name__", repr(self._work))
 
-    def _doubtful_parameters(self, arguments: Any, named: Any) -> list[str]:
+    def _ambiguous_parameters(self, arguments: Any, named: Any) -> list[str]:
         """Return the parameters we'd misread if a decorator added an argument.
 
         For example, a decorator below ours may insert a session as the first

@@ -490,7 +490,7 @@ class LockSpec:
 
 
 def _describe_phase(lease: LeaseHandle) -> str:
-    if lease.is_of_parent:
+    if lease.is_inherited:
         return "of the parent process"
     if lease.is_held:
         return "held, at risk" if lease.is_at_risk else "held"

@@ -45,7 +45,7 @@ Progress = list[object]
 
 #: The number of shards in `HELD`. A thread may hold thousands of locks, so the table is sharded by a hash of the name.
 #: With one shard per name, we'd have to remove empty shards while another thread might be adding to them.
-PARTS = 1024
+SHARD_COUNT = 1024
 
 #: Each shard maps an object's address to that guard or run.
 HELD: dict[int, dict[int, weakref.ref[Leased]]] = {}
@@ -204,24 +204,24 @@ class Leased:
         """
         self._place = place
         self._is_in_block = is_in_block
-        address, parts = id(self), _parts_for(self._names)
+        address, shards = id(self), _shards_for(self._names)
         is_finalizing = sys.is_finalizing
 
         # Python swallows a Ctrl-C that arrives in this callback, as it does in `__del__`. But unlike `__del__`, the
         # callback doesn't run for a guard that has been released.
         def forget(_: object) -> None:
-            for part in parts:
-                part.pop(address, None)
+            for shard in shards:
+                shard.pop(address, None)
             if on_drop is not None and not is_finalizing():
                 on_drop()
 
         reference = weakref.ref(self, forget)
-        for part in parts:
-            part[address] = reference
+        for shard in shards:
+            shard[address] = reference
 
     def _remove_from_held(self) -> None:
-        for part in _parts_for(self._names):
-            part.pop(id(self), None)
+        for shard in _shards_for(self._names):
+            shard.pop(id(self), None)
 
     def _enter_block(self) -> None:
         """Called when the caller enters a `with` block."""
@@ -259,7 +259,7 @@ def all_held() -> list[Leased]:
 def holders_of(names: list[str]) -> list[Leased]:
     """Return the guards and runs that hold any of `names`, on any store."""
     wanted = set(names)
-    return [one for one in _alive_in(_parts_for(names)) if not wanted.isdisjoint(one._names) and one.is_held]
+    return [one for one in _alive_in(_shards_for(names)) if not wanted.isdisjoint(one._names) and one.is_held]
 
 
 def holders_below(prefix: str) -> list[Leased]:
@@ -307,12 +307,12 @@ def _is_around(block: Place, here: Place) -> bool:
     return block.caller.encloses(here.caller)
 
 
-def _parts_for(names: list[str]) -> list[dict[int, weakref.ref[Leased]]]:
-    return [HELD.setdefault(hash(name) % PARTS, {}) for name in names]
+def _shards_for(names: list[str]) -> list[dict[int, weakref.ref[Leased]]]:
+    return [HELD.setdefault(hash(name) % SHARD_COUNT, {}) for name in names]
 
 
-def _alive_in(parts: list[dict[int, weakref.ref[Leased]]]) -> list[Leased]:
-    found = [reference() for part in parts if part for reference in list(part.values())]
+def _alive_in(shards: list[dict[int, weakref.ref[Leased]]]) -> list[Leased]:
+    found = [reference() for shard in shards if shard for reference in list(shard.values())]
     return [leased for leased in found if leased is not None]
 
 

@@ -102,7 +102,7 @@ class LockHandle:
 
 class LeaseHandle:
     description: str
-    is_of_parent: bool
+    is_inherited: bool
     #: May still be true while the user's release is about to be sent.
     is_held: bool
     is_at_risk: bool

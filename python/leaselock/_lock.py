@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from . import _leaselock
 from ._arguments import is_bool, operator_request, pickled_call, to_count, to_timeout
-from ._asyncio import await_turn
+from ._asyncio import await_or_withdraw
 from ._caller import Caller, Place, sleep_of_hub
 from ._calls import checked, outcome_of, wait, wait_and_convert, wait_async, wait_at_most
 from ._guard import Guard, LockSpec
@@ -69,12 +69,12 @@ class Lock:
     In asyncio, use `async with`.
     """
 
-    __slots__ = ("__weakref__", "_guards", "_maker", "_spec")
+    __slots__ = ("__weakref__", "_factory", "_guards", "_spec")
 
-    def __init__(self, spec: LockSpec, maker: Callable[..., Lock]) -> None:
+    def __init__(self, spec: LockSpec, factory: Callable[..., Lock]) -> None:
         self._spec = spec
         #: The `Store` or `Quorum` method that created this lock, kept for pickling.
-        self._maker = maker
+        self._factory = factory
         self._guards = GuardRegistry()
 
     @property
@@ -372,7 +372,7 @@ class Lock:
             if not has_fields:
                 return self
             names = decorated.fill(templates, arguments, named)
-            return Lock(self._spec.renamed(names), self._maker)
+            return Lock(self._spec.renamed(names), self._factory)
 
         def under_lock(*arguments: Any, **named: Any) -> Any:
             with lock_for(arguments, named) as guard:
@@ -389,7 +389,7 @@ class Lock:
         spec = self._spec
         name = spec.names if spec.kind == "lock_all" else spec.name
         arguments = (name, spec.limit) if spec.kind == "semaphore" else (name,)
-        return pickled_call(self._maker, *arguments, named=spec.options.given)
+        return pickled_call(self._factory, *arguments, named=spec.options.given)
 
     def __repr__(self) -> str:
         return f"<leaselock.Lock {quoted(self.name)}>"
@@ -500,7 +500,7 @@ class Acquisition:
         hold_during(self._call, self._kept_leases)
         if not wait_at_most(self._call, SELF_WAIT_WARNING_DELAY, sleep_of_hub()):
             self._warn_if_thread_waits_for_itself()
-        return self._keep(outcome_of(self._call), is_for_block)
+        return self._register_guard(outcome_of(self._call), is_for_block)
 
     async def wait_async(self, is_for_block: bool = False) -> Any:
         """Async version of `wait`. Calls `cancel` itself on any exception.
@@ -521,10 +521,10 @@ class Acquisition:
                 SELF_WAIT_WARNING_DELAY, self._warn_if_task_waits_for_itself, waiter
             )
             try:
-                outcome = await await_turn(self._call, self._spec.stores, self._spec.names)
+                outcome = await await_or_withdraw(self._call, self._spec.stores, self._spec.names)
             finally:
                 warning.cancel()
-            return self._keep(outcome, is_for_block)
+            return self._register_guard(outcome, is_for_block)
         except BaseException:
             self.cancel()
             raise
@@ -539,7 +539,7 @@ class Acquisition:
             self._registry.remove(self._guard)
             self._guard._remove_from_held()
 
-    def _keep(self, outcome: GuardHandle | Failure, is_for_block: bool) -> Any:
+    def _register_guard(self, outcome: GuardHandle | Failure, is_for_block: bool) -> Any:
         if isinstance(outcome, Failure) and outcome.kind == "busy" and self._if_busy != RAISE:
             return self._if_busy
         self._guard = Guard(checked(outcome), self._spec)

@@ -261,11 +261,11 @@ class Once:
 
     async def start_async(self) -> Run | dict[str, Any]:
         """Async version of `start`."""
-        from ._asyncio import await_turn
+        from ._asyncio import await_or_withdraw
 
         claim = self._claim()
         try:
-            return self._hand_out(await await_turn(claim, [self._store], [self._key]))
+            return self._hand_out(await await_or_withdraw(claim, [self._store], [self._key]))
         except BaseException:
             claim.cancel()
             raise
@@ -339,7 +339,7 @@ class Once:
             self._check_result_type(work)
             [key] = decorated.fill([template], arguments, named, check)
             if fingerprint is not None:
-                decorated.refuse_doubtful_fingerprint(arguments, named)
+                decorated.refuse_ambiguous_fingerprint(arguments, named)
             filled = self._for_call(key, *decorated.with_defaults(arguments, named))
             filled._is_filled_in = True
             return filled
@@ -392,7 +392,7 @@ class Once:
         hold_during(claim, kept_while_waiting(holders_of([self._key])))
         return claim
 
-    def _started(self, outcome: RunHandle | tuple[str, str | Failure] | Failure) -> Run | dict[str, Any]:
+    def _convert_claim(self, outcome: RunHandle | tuple[str, str | Failure] | Failure) -> Run | dict[str, Any]:
         """Convert a claim's outcome to a new `Run`, or to a dict describing the earlier success."""
         if not isinstance(outcome, tuple):
             return new_run(checked(outcome), self._store, self._options)
@@ -405,7 +405,7 @@ class Once:
         return success
 
     def _hand_out(self, outcome: Any) -> Run | dict[str, Any]:
-        started = self._started(outcome)
+        started = self._convert_claim(outcome)
         if isinstance(started, dict):
             return EarlierSuccess(started)
         outcome.has_begun = True  # `outcome` is the run's handle. Count the attempt now: the user calls the work.
@@ -452,7 +452,7 @@ class Once:
         self._check_for_self_wait()
         claim = self._claim()
         try:
-            started = self._started(outcome_of(claim))
+            started = self._convert_claim(outcome_of(claim))
             result: T = started["result"] if isinstance(started, dict) else self._work(started, prepare)
             return result
         except BaseException:
@@ -460,12 +460,12 @@ class Once:
             raise
 
     async def _run_async(self, prepare: Callable[[Run], Callable[[], Awaitable[T] | Future[T]]]) -> T:
-        from ._asyncio import await_turn
+        from ._asyncio import await_or_withdraw
 
         self._check_for_self_wait()
         claim = self._claim()
         try:
-            started = self._started(await await_turn(claim, [self._store], [self._key]))
+            started = self._convert_claim(await await_or_withdraw(claim, [self._store], [self._key]))
             result: T = started["result"] if isinstance(started, dict) else await self._work_async(started, prepare)
             return result
         except BaseException:

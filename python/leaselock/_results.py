@@ -88,7 +88,7 @@ def decode_earlier_result(key: str, text: str, options: Options, is_scheduled: b
         return None
 
 
-def is_about_result(error: BaseException, options: Options) -> bool:
+def is_unstorable_result_error(error: BaseException, options: Options) -> bool:
     """Return True if `error`, raised by `encode_result`, means an unstorable result rather than a cancellation.
 
     The user's own conversions can reject a result with any `Exception`. With the `encode` option, we can therefore

@@ -17,7 +17,7 @@ from ._lease import Leased
 from ._leaselock import RunHandle, quoted
 from ._outcomes import describe, mark_for, message_of
 from ._public_names import created_by, keep_first_namespace, public
-from ._results import encode_result, is_about_result, warn_of_mistake
+from ._results import encode_result, is_unstorable_result_error, warn_of_mistake
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -254,7 +254,7 @@ class Run(Leased):
         if is_result_missing and self.period is not None:
             if encoding_error is None:
                 return
-            if is_about_result(encoding_error, self._options):
+            if is_unstorable_result_error(encoding_error, self._options):
                 warn_of_mistake(self.key, result, encoding_error, self._options)
                 return
 

@@ -71,8 +71,8 @@ impl Call {
         let work = work.unwrap_or_else(Output::new);
         let state = Mutex::new(State::Running { work: work.boxed(), listener: None });
         // Start out woken, because nothing can wake a future before its first poll.
-        let signal = Signal { is_woken: Mutex::new(true), ..Signal::default() };
-        let task = Task { state, signal: Arc::new(signal) };
+        let waker = CallWaker { is_woken: Mutex::new(true), ..CallWaker::default() };
+        let task = Task { state, waker: Arc::new(waker) };
         Self { task: ForkLocal::new("this call", Arc::new(task)) }
     }
 
@@ -109,8 +109,8 @@ impl Call {
         if let State::Running { listener, .. } = &mut *lock(&task.state) {
             *listener = Some(new_listener);
         }
-        task.signal.watched.get_or_init(|| Arc::downgrade(task));
-        task.signal.request_poll();
+        task.waker.watched.get_or_init(|| Arc::downgrade(task));
+        task.waker.request_poll();
     }
 
     /// Takes the value or `Failure` of a finished call. The outcome can only be taken once.
@@ -158,7 +158,7 @@ impl Output {
 
 struct Task {
     state: Mutex<State>,
-    signal: Arc<Signal>,
+    waker: Arc<CallWaker>,
 }
 
 /// Leaving `Running` drops the listener, which tells Python that the call is over.
@@ -171,7 +171,7 @@ enum State {
 impl Task {
     fn wait(&self, limit: Duration) -> bool {
         if !self.poll() {
-            self.signal.sleep(limit);
+            self.waker.sleep(limit);
         }
         self.poll()
     }
@@ -183,9 +183,9 @@ impl Task {
         // the call forever.
         *state = match mem::replace(&mut *state, State::Cancelled) {
             State::Running { mut work, listener }
-                if mem::take(&mut *lock(&self.signal.is_woken)) =>
+                if mem::take(&mut *lock(&self.waker.is_woken)) =>
             {
-                let waker = Waker::from(Arc::clone(&self.signal));
+                let waker = Waker::from(Arc::clone(&self.waker));
                 match work.poll_unpin(&mut Context::from_waker(&waker)) {
                     Poll::Ready(output) => State::Finished(output),
                     Poll::Pending => State::Running { work, listener },
@@ -199,7 +199,7 @@ impl Task {
 
 /// A call's waker. It doesn't need the GIL, so the library's threads can use it.
 #[derive(Default)]
-struct Signal {
+struct CallWaker {
     is_woken: Mutex<bool>,
     changed: Condvar,
     /// Set by `watch`. Weak because the library retains wakers, which must not keep a dropped call
@@ -207,7 +207,7 @@ struct Signal {
     watched: OnceLock<Weak<Task>>,
 }
 
-impl Signal {
+impl CallWaker {
     fn sleep(&self, limit: Duration) {
         let slept =
             self.changed.wait_timeout_while(lock(&self.is_woken), limit, |is_woken| !*is_woken);
@@ -225,7 +225,7 @@ impl Signal {
     }
 }
 
-impl Wake for Signal {
+impl Wake for CallWaker {
     fn wake(self: Arc<Self>) {
         let was_set = mem::replace(&mut *lock(&self.is_woken), true);
         if !was_set {

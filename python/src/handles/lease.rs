@@ -85,7 +85,7 @@ impl LeaseHandle {
 #[pymethods]
 impl LeaseHandle {
     #[getter]
-    fn is_of_parent(&self) -> bool {
+    fn is_inherited(&self) -> bool {
         self.watch.get().is_err()
     }
 
@@ -108,7 +108,7 @@ impl LeaseHandle {
 
     #[getter]
     pub(super) fn is_given_up(&self) -> bool {
-        self.is_given_up.load(Ordering::SeqCst) || self.is_of_parent()
+        self.is_given_up.load(Ordering::SeqCst) || self.is_inherited()
     }
 
     /// Whether the lease is held and the program hasn't started to release it.
