@@ -97,7 +97,7 @@ impl Call {
         let cleanup = self.cleanup.take();
         let wait = boxed(async {
             if let Some(cleanup) = cleanup {
-                thread::at_most(CLEANUP_TIMEOUT, cleanup).await;
+                thread::with_timeout(CLEANUP_TIMEOUT, cleanup).await;
             }
             Ok(())
         });
@@ -116,7 +116,7 @@ impl Call {
 /// Waits for one turn of the event loop. Unlike `setImmediate`, this isn't affected by fake timers
 /// in tests.
 #[napi(catch_unwind)]
-pub fn next_turn() -> Call {
+pub fn yield_now() -> Call {
     let mut has_yielded = false;
     Call::new(poll_fn(move |context| {
         if has_yielded {

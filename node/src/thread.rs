@@ -123,12 +123,12 @@ fn clean_up() {
     let stores = STORES.with(|stores| stores.take());
     if !stores.is_empty() {
         let shutdowns = join_all(stores.iter().map(|store| store.shutdown()));
-        leaselock::block_on(at_most(SHUTDOWN_TIMEOUT, shutdowns));
+        leaselock::block_on(with_timeout(SHUTDOWN_TIMEOUT, shutdowns));
     }
 }
 
 /// Waits up to `limit` for `work`. The timeout isn't affected by fake timers in tests.
-pub(crate) async fn at_most(limit: Duration, work: impl Future) {
+pub(crate) async fn with_timeout(limit: Duration, work: impl Future) {
     let deadline = SystemClock.now().boot.plus(limit);
     select(pin!(work), SystemClock.sleep_until(deadline)).await;
 }

@@ -5,7 +5,7 @@ import { callAddon } from "./errors.js";
 import { type NativeCall, native } from "./native.js";
 import { emitWarnings, listenForWarnings } from "./warnings.js";
 
-interface Waiting {
+interface WaitOptions {
   /** Aborting this signal drops the operation, and the call rejects with the signal's reason. */
   signal?: AbortSignal | undefined;
   /** If true, the pending operation doesn't keep the process alive. */
@@ -17,7 +17,7 @@ interface Waiting {
  *
  * Write `return await call(…)`, because an error's stack trace only includes callers that are suspended in an `await`.
  */
-export async function call<T>(start: () => NativeCall<T>, { signal, isWeak }: Waiting = {}): Promise<T> {
+export async function call<T>(start: () => NativeCall<T>, { signal, isWeak }: WaitOptions = {}): Promise<T> {
   if (signal?.aborted) throw signal.reason;
   const operation = callAddon(start);
 
@@ -47,7 +47,7 @@ export async function call<T>(start: () => NativeCall<T>, { signal, isWeak }: Wa
     stopListening();
     operation.close();
     // Node.js prints warnings on the next tick. Wait for that, or the caller might exit first.
-    if (emitWarnings()) await call(() => native.nextTurn());
+    if (emitWarnings()) await call(() => native.yieldNow());
   }
 }
 

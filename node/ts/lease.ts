@@ -4,7 +4,7 @@ import { AsyncResource } from "node:async_hooks";
 import { call, onAbort } from "./call.js";
 import { callAddon, fromNative, LostError } from "./errors.js";
 import type { NativeCall, NativeGuard, NativeStore } from "./native.js";
-import { forget, keep } from "./unreleased.js";
+import { track, untrack } from "./unreleased.js";
 
 export class Lease {
   readonly native: NativeGuard;
@@ -36,7 +36,7 @@ export class Lease {
     this.name = name;
     this.stores = stores;
     this.#caller = caller;
-    keep(this);
+    track(this);
   }
 
   get isHeld(): boolean {
@@ -140,7 +140,7 @@ export class Lease {
     // Wait for in-flight requests. The write needs exclusive access to the native guard, and a payload that was set
     // earlier should still reach the store.
     if (this.#requests.size > 0) await Promise.allSettled(this.#requests);
-    forget(this);
+    untrack(this);
     return await call(write);
   }
 

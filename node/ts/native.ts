@@ -122,7 +122,7 @@ interface Addon {
   cleanUpWithThread(): void;
   takeWarnings(): { message: string; code: string }[];
   listenForWarnings(listener: () => void): void;
-  nextTurn(): NativeCall<void>;
+  yieldNow(): NativeCall<void>;
   escape(text: Uint8Array): string;
   StoreBuilder: new (url: string, options: string) => NativeStoreBuilder;
   Quorum: new (stores: NativeStore[]) => NativeQuorum;

@@ -228,7 +228,7 @@ export class AnyOnce implements CodedOnce<unknown> {
     try {
       started = await waitFor(target, () => this.#native.start(limitMs), { signal, timeoutMs: limitMs });
     } catch (error) {
-      if (this.#isHarmless(error)) return undefined;
+      if (this.#isMissingScheduledResult(error)) return undefined;
       throw error;
     }
     if (typeof started === "string") return await this.#fromRecord(started);
@@ -238,7 +238,7 @@ export class AnyOnce implements CodedOnce<unknown> {
     try {
       await this.#record(current, result);
     } catch (error) {
-      if (this.#isHarmless(error)) return result;
+      if (this.#isMissingScheduledResult(error)) return result;
       // Attach the result, which may be the only copy of a receipt. It's non-enumerable so that loggers omit it.
       throw Object.defineProperty(error, "result", { value: result, writable: true, configurable: true });
     }
@@ -258,7 +258,7 @@ export class AnyOnce implements CodedOnce<unknown> {
    * Returns whether `error` is only a scheduled job's missing result. Few programs need that result, so a finished job
    * must not appear to have failed because of it.
    */
-  #isHarmless(error: unknown): boolean {
+  #isMissingScheduledResult(error: unknown): boolean {
     return this.#isScheduled && error instanceof ResultMissingError;
   }
 
@@ -271,7 +271,7 @@ export class AnyOnce implements CodedOnce<unknown> {
       const fault = cause instanceof NotJson ? cause.message : "its conversion threw an exception";
       const reason = `${fault} (hint: return plain data, or convert it with the encode and decode options)`;
       return await current.recordWithoutResult(reason.toWellFormed()).catch((error) => {
-        if (this.#isHarmless(error)) this.#warnOfMistake(result, cause);
+        if (this.#isMissingScheduledResult(error)) this.#warnOfMistake(result, cause);
         throw error instanceof ResultMissingError && !(cause instanceof NotJson)
           ? Object.assign(error, { cause })
           : error;

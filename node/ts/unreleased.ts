@@ -37,7 +37,7 @@ function onExit(code: number): void {
   for (const lease of unreleased) lease.onOrderlyExit();
 }
 
-export function keep(lease: Unreleased): void {
+export function track(lease: Unreleased): void {
   // Listen only while there are leases. A test runner loads many copies of the package, and permanent listeners would
   // pile up.
   if (unreleased.size === 0) process.on("beforeExit", onBeforeExit).on("exit", onExit);
@@ -49,6 +49,6 @@ export function refreshAll(): void {
   for (const lease of unreleased) lease.refresh();
 }
 
-export function forget(lease: Unreleased): void {
+export function untrack(lease: Unreleased): void {
   if (unreleased.delete(lease) && unreleased.size === 0) process.off("beforeExit", onBeforeExit).off("exit", onExit);
 }
