@@ -357,7 +357,7 @@ impl RecordHandle {
     /// Waits until this process has removed its leftovers for this record from the store: the
     /// tickets and entries of cancelled acquisitions, and the entries of dropped guards.
     pub(crate) fn flush(&self) -> BoxFuture<'_, ()> {
-        self.wait_until(|machine| !machine.is_giving_back()).boxed()
+        self.wait_until(|machine| !machine.has_pending_removals()).boxed()
     }
 
     /// Returns a future that completes once the currently unused tickets are gone, or `None` if

@@ -46,9 +46,9 @@ mod errors;
 mod handoff;
 mod in_flight;
 mod io;
+mod lease_yield;
 mod leases;
 mod op;
-mod others_turn;
 mod outbox;
 mod queueing;
 mod retry;
@@ -80,9 +80,9 @@ pub use crate::machine::io::{
     AcquireRequest, Action, Event, Grant, Query, QueryResult, Reply, Response, Role,
     TicketLiveness, TicketState, Update, Wait, Write,
 };
+use crate::machine::lease_yield::{LeaseYield, YieldLimiter};
 use crate::machine::leases::{HeldLease, Leases, UnacknowledgedWrite};
 pub use crate::machine::op::OpId;
-use crate::machine::others_turn::{OthersTurn, TurnPace};
 use crate::machine::outbox::Outbox;
 use crate::machine::queueing::{OwnTickets, Priority, Queue, Writer};
 pub use crate::machine::retry::MAX_CONFLICTS;
@@ -105,7 +105,7 @@ const UPDATE_ATTEMPTS: u32 = 5;
 /// How long acquisitions wait for one of our own releases once its writes start failing. This
 /// allows a few retries on S3. The release itself retries for up to a TTL, and waiting that long
 /// would overrun the acquisitions' timeouts.
-const RELEASE_PATIENCE: Duration = Duration::from_secs(1);
+const FAILING_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state machine of one record in one process.
 #[derive(Clone, Debug, Default)]
@@ -127,8 +127,8 @@ pub struct RecordMachine {
     /// Backoff state for both leases and cleanups, since they share their writes.
     lease_retry: RetryState,
     updates: Updates,
-    others_turn: OthersTurn,
-    turn_pace: TurnPace,
+    lease_yield: LeaseYield,
+    yield_limiter: YieldLimiter,
     outbox: Outbox,
 }
 
@@ -270,15 +270,15 @@ impl RecordMachine {
         }
 
         // Let updates and acquisitions go first if the leases have yielded to them. They can't send
-        // anything during a read, so `others_turn` stays set until the read finishes. A due renewal
+        // anything during a read, so `lease_yield` stays set until the read finishes. A due renewal
         // still takes precedence, because their write could stall for longer than the lease can
         // wait.
-        if self.others_turn != OthersTurn::Over
+        if self.lease_yield != LeaseYield::Over
             && !self.in_flight.is_reading()
             && !self.leases.poll_renewal_is_due(cx)
         {
-            let turn = std::mem::take(&mut self.others_turn);
-            if let Some(action) = self.poll_updates_and_acquirers(turn, cx) {
+            let lease_yield = std::mem::take(&mut self.lease_yield);
+            if let Some(action) = self.poll_updates_and_acquirers(lease_yield, cx) {
                 return Some(action);
             }
         }
@@ -289,12 +289,12 @@ impl RecordMachine {
             // A guard may repeat its operation immediately, so yield after this request even if it
             // fails. A conflicting renewal or release has to be retried first, so after those only
             // `on_leases_write_finished` yields.
-            self.others_turn =
-                if self.leases.has_ops() { OthersTurn::FirstRound } else { OthersTurn::Over };
+            self.lease_yield =
+                if self.leases.has_ops() { LeaseYield::FirstRound } else { LeaseYield::Over };
             return Some(action);
         }
 
-        if let Some(action) = self.poll_updates_and_acquirers(OthersTurn::Over, cx) {
+        if let Some(action) = self.poll_updates_and_acquirers(LeaseYield::Over, cx) {
             return Some(action);
         }
         self.outbox.pop_background_action()
@@ -458,7 +458,7 @@ impl RecordMachine {
     /// then.
     fn poll_updates_and_acquirers(
         &mut self,
-        turn: OthersTurn,
+        lease_yield: LeaseYield,
         cx: &mut Context<'_>,
     ) -> Option<Action> {
         // Only one read may be in flight, and a write would make us discard its response. Unlike
@@ -470,7 +470,7 @@ impl RecordMachine {
         match self.updates.poll_request(&self.snapshot, &mut self.outbox, cx) {
             Some(UpdateRequest::Read(mode)) => self.send_read(mode, cx),
             Some(UpdateRequest::Write(batch)) => self.send_write(WriteSource::Update, batch, cx),
-            None => self.poll_acquirers(turn, cx),
+            None => self.poll_acquirers(lease_yield, cx),
         }
     }
 
@@ -478,7 +478,7 @@ impl RecordMachine {
     ///
     /// Returns one write for all that can acquire, or else the first read or query that one of them
     /// needs, or else a poll if that is due.
-    fn poll_acquirers(&mut self, turn: OthersTurn, cx: &mut Context<'_>) -> Option<Action> {
+    fn poll_acquirers(&mut self, lease_yield: LeaseYield, cx: &mut Context<'_>) -> Option<Action> {
         // There is no round without acquisitions, during a query, or during a backoff.
         if !self.acquirers.begin_round(&self.snapshot, &self.in_flight, cx) {
             return None;
@@ -491,7 +491,7 @@ impl RecordMachine {
         let mut index = 0;
         // The batch is full only if batching is off. That happens after a failed write that may
         // have been one acquisition's fault: each then writes alone, so only the culprit fails.
-        while index < self.acquirers.len() && self.acquirers.has_room_in(&batch) {
+        while index < self.acquirers.len() && self.acquirers.can_add_to(&batch) {
             let view = View {
                 name: &self.name,
                 snapshot: &self.snapshot,
@@ -531,7 +531,7 @@ impl RecordMachine {
                 // must not lead to a reply. Write the batch, and let the acquisition decide again
                 // afterwards.
                 Next::Read(_) | Next::Query(..) | Next::Finish(_) if !batch.is_empty() => {
-                    self.others_turn = turn.after_unfinished_round();
+                    self.lease_yield = lease_yield.after_unfinished_round();
                     break;
                 }
 
@@ -565,7 +565,7 @@ impl RecordMachine {
             return false;
         }
         let failing_since = self.lease_retry.first_failed_write();
-        failing_since.is_none_or(|since| !cx.poll_deadline(since.plus(RELEASE_PATIENCE)))
+        failing_since.is_none_or(|since| !cx.poll_deadline(since.plus(FAILING_RELEASE_TIMEOUT)))
     }
 
     /// Starts a read for the acquisitions, after which they also recheck the holders' tickets.
@@ -833,13 +833,13 @@ impl RecordMachine {
         // duplicate tokens.
         self.snapshot.discard_initial_token();
 
-        self.turn_pace.on_write_finished(write.source, &outcome, cx.now.boot);
+        self.yield_limiter.on_write_finished(write.source, &outcome, cx.now.boot);
 
         let writer = self.writer_of(&write);
         if let WriteOutcome::Conflict(read) = &outcome
             && let Some(winner) = &read.record
         {
-            self.acquirers.on_lost_race(&self.snapshot, winner, cx.now.boot);
+            self.acquirers.on_any_write_conflict(&self.snapshot, winner, cx.now.boot);
         }
 
         // Leases and acquisitions get the outcome before the new snapshot. Otherwise a lease
@@ -949,10 +949,10 @@ impl RecordMachine {
                 self.leases.on_write_applied(write, &mut self.outbox);
                 self.cleanups.on_write_applied(write);
                 self.acquirers.on_leases_written(write.start);
-                if self.turn_pace.is_turn_due(cx.now.boot)
+                if self.yield_limiter.is_yield_due(cx.now.boot)
                     && self.leases.can_spare_a_write(cx.now.boot.since(write.start.at.boot))
                 {
-                    self.others_turn = OthersTurn::FirstRound;
+                    self.lease_yield = LeaseYield::FirstRound;
                 }
                 return;
             }
@@ -1141,7 +1141,7 @@ impl RecordMachine {
                 // The id can't be used any more: the acquisition lost or gave up its ticket, or its
                 // entry was broken or outdated before it had a guard.
                 Resolution::Restart => self.restart_with_new_id(index, cx),
-                Resolution::Beaten => {
+                Resolution::ReportBusy => {
                     let busy = Reply::Busy(self.snapshot.clone().into(), Some(cx.now.boot));
                     self.finish_acquisition(index, Ok(busy), cx);
                 }
@@ -1263,12 +1263,12 @@ impl RecordMachine {
     /// Whether a write is in flight or due. A shutdown has to wait for it, or an update would be
     /// lost or the lock would stay taken.
     pub fn has_unflushed_writes(&self) -> bool {
-        self.in_flight.is_writing() || !self.updates.is_empty() || self.is_giving_back()
+        self.in_flight.is_writing() || !self.updates.is_empty() || self.has_pending_removals()
     }
 
     /// Whether an unused entry or ticket still has to be removed from the store. A priority ticket
     /// always counts, because it is only needed briefly.
-    pub fn is_giving_back(&self) -> bool {
+    pub fn has_pending_removals(&self) -> bool {
         !self.cleanups.is_empty()
             || self.leases.is_releasing()
             || self.unused_tickets().next().is_some()

@@ -302,7 +302,9 @@ impl Snapshot {
         let first_seen = if is_same_object { self.first_seen } else { read.received };
 
         let content = match (read.record, read.corruption) {
-            (Some(record), _) => Content::Valid(lift_if_late(record, read.last_modified, read.now)),
+            (Some(record), _) => {
+                Content::Valid(raise_counter_if_late(record, read.last_modified, read.now))
+            }
             (None, Some(corruption)) => Content::Corrupt(corruption),
             (None, None) => Content::Absent,
         };
@@ -419,7 +421,7 @@ impl Snapshot {
 /// Raises the counter of a record that was just read, if its creation was applied late. Decisions
 /// start from the snapshot, so every write that follows from this read has the raised counter
 /// (hazard H65).
-fn lift_if_late(
+fn raise_counter_if_late(
     mut record: Arc<Record>,
     last_modified: Option<WallTime>,
     store_time: Option<StoreTimeBounds>,

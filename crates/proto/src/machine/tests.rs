@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::lease::{LeaseOp, LossReason, ReleaseKind, ReleaseOutcome};
-use crate::machine::others_turn::{CONTENTION_MEMORY, LEASE_WRITES_PER_TURN};
+use crate::machine::lease_yield::{CONTENTION_MEMORY, LEASE_WRITES_PER_YIELD};
 use crate::machine::retry::MAX_CONFLICTS;
 use crate::machine::testing::{
     START, TTL, TestEnv, UPDATE, absent, found, id, later, request, token, unavailable, version,
@@ -659,8 +659,8 @@ fn turns_are_rare_for_a_while_after_a_lost_race() {
         talk.acknowledge_write();
         releases
     };
-    assert_eq!(releases_before(&mut talk, 50), LEASE_WRITES_PER_TURN);
-    assert_eq!(releases_before(&mut talk, 51), LEASE_WRITES_PER_TURN);
+    assert_eq!(releases_before(&mut talk, 50), LEASE_WRITES_PER_YIELD);
+    assert_eq!(releases_before(&mut talk, 51), LEASE_WRITES_PER_YIELD);
 
     talk.pass(CONTENTION_MEMORY);
     assert_eq!(releases_before(&mut talk, 52), 1);
@@ -1173,15 +1173,15 @@ fn waiter_that_gives_up_while_it_is_admitted_has_priority_while_its_cleanup_keep
     talk.expect_closing(&ticket);
     talk.respond(Response::Tickets(Ok(listed(&[]))));
 
-    let mut lost_races = 0;
+    let mut conflicts = 0;
     let priority = loop {
-        assert!(lost_races <= 2 * MAX_CONFLICTS, "it would go on losing for ever");
+        assert!(conflicts <= 2 * MAX_CONFLICTS, "it would go on losing for ever");
         match talk.next_action() {
             Some(Action::OpenTicket(ticket)) => break ticket,
             Some(Action::Write(_)) => {
                 let read = talk.read_of(&admission);
                 talk.respond(Response::Write(WriteOutcome::Conflict(read)));
-                lost_races += 1;
+                conflicts += 1;
             }
             Some(other) => panic!("{other:?}"),
             None => talk.sleep_until_timeout(),

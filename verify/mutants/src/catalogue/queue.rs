@@ -294,7 +294,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace(
             "crates/proto/src/machine/acquire/pending.rs",
-            "self.is_beaten = «true»",
+            "self.must_report_busy = «true»",
             "false",
         )],
     },

@@ -16,20 +16,20 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "releases-always-first",
         mistake: "steady releases keep out the other callers of their process",
         caught_by: Simulation,
-        edits: &[skip(MACHINE, "self.others_turn = OthersTurn::FirstRound")],
+        edits: &[skip(MACHINE, "self.lease_yield = LeaseYield::FirstRound")],
     },
     Mutant {
         name: "no-second-round",
         mistake: "a full semaphore turns nobody away while its holders keep releasing",
         caught_by: Simulation,
-        edits: &[replace(MACHINE, "turn.after_unfinished_round()", "OthersTurn::Over")],
+        edits: &[replace(MACHINE, "lease_yield.after_unfinished_round()", "LeaseYield::Over")],
     },
     Mutant {
         name: "endless-rounds",
         mistake: "steady callers keep the releases of their process waiting",
         caught_by: Unit(PROTO, "machine::tests::steady_callers_do_not_keep_a_release_waiting"),
         edits: &[replace(
-            "crates/proto/src/machine/others_turn.rs",
+            "crates/proto/src/machine/lease_yield.rs",
             "Self::Over => «Self::Over»",
             "self",
         )],
@@ -60,7 +60,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "turns-beside-other-processes",
         mistake: "a process writes without a pause, so that the callers of another hear \"busy\"",
         caught_by: Unit(PROTO, "machine::tests::turns_are_rare_for_a_while_after_a_lost_race"),
-        edits: &[replace(MACHINE, "self.turn_pace.is_turn_due(cx.now.boot)", "true")],
+        edits: &[replace(MACHINE, "self.yield_limiter.is_yield_due(cx.now.boot)", "true")],
     },
     Mutant {
         name: "priority-outlasts-its-write",

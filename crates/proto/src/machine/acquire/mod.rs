@@ -324,7 +324,7 @@ impl Acquirers {
     ///
     /// Batching is turned off after a write that a single mutation may have made invalid. Each
     /// acquisition then writes alone, so that only the culprit gets the error.
-    pub(super) fn has_room_in(&self, batch: &WriteBatch) -> bool {
+    pub(super) fn can_add_to(&self, batch: &WriteBatch) -> bool {
         batch.is_empty() || !self.retry.is_unbatched()
     }
 
@@ -459,9 +459,14 @@ impl Acquirers {
 
     /// Called when any write by this process conflicts. The write was based on `snapshot`, and
     /// `winner` is the record found instead.
-    pub(super) fn on_lost_race(&mut self, snapshot: &Snapshot, winner: &Record, now: BootTime) {
+    pub(super) fn on_any_write_conflict(
+        &mut self,
+        snapshot: &Snapshot,
+        winner: &Record,
+        now: BootTime,
+    ) {
         for acquire in &mut self.pending {
-            acquire.on_lost_race(snapshot, winner, now);
+            acquire.on_any_write_conflict(snapshot, winner, now);
         }
     }
 
@@ -481,11 +486,12 @@ impl Acquirers {
         // fit retry immediately, and could keep losing in lockstep forever. So from the second
         // conflict on, they back off for a random time and then read again.
         let conflicts = self.retry.on_conflict();
-        if conflicts >= 2 && !self.pending.iter().all(PendingAcquire::is_beaten) {
+        if conflicts >= 2 && !self.pending.iter().all(PendingAcquire::must_report_busy) {
             let pause = RETRYING.pause(conflicts - 2, cx.env.rng());
             let is_too_long = |it: &PendingAcquire| it.request().wait.is_over(cx.after(pause));
-            let is_hurried = self.pending.iter().any(is_too_long);
-            self.retry.back_off(if is_hurried { shortened(pause, cx) } else { pause }, cx);
+            let would_outlast_a_wait = self.pending.iter().any(is_too_long);
+            self.retry
+                .back_off(if would_outlast_a_wait { shortened(pause, cx) } else { pause }, cx);
             self.require_read(outbox);
         }
     }

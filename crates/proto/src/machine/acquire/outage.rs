@@ -57,9 +57,9 @@ impl FailureStreak {
     ) -> bool {
         match request.wait {
             Wait::Try => {
-                let is_patient =
+                let tolerates_throttling =
                     self.is_throttled && retry_at.since(self.since) < THROTTLING_RETRY_TIMEOUT;
-                self.failures >= MAX_TRY_FAILURES && !is_patient
+                self.failures >= MAX_TRY_FAILURES && !tolerates_throttling
             }
             // No attempt is left before the deadline, so waiting would only delay the error.
             Wait::Until(deadline) => retry_at >= deadline,

@@ -63,9 +63,9 @@ pub(in crate::machine) struct PendingAcquire {
     renews_in: Option<Duration>,
     failures: Option<FailureStreak>,
     /// How many of this process's writes have conflicted since the acquisition began.
-    lost_races: u32,
+    conflicts: u32,
     /// Whether the acquisition lost its last race after its wait ended, and must not write again.
-    is_beaten: bool,
+    must_report_busy: bool,
     /// Every release that this process had begun by this time has been written. `None` while a
     /// release from before the call may still be unwritten.
     releases_written_until: Option<BootTime>,
@@ -90,7 +90,7 @@ pub(in crate::machine) enum Resolution<'r> {
     /// The acquisition must give up its id and restart under a new one.
     Restart,
     /// The wait is over, and the acquisition lost its last race.
-    Beaten,
+    ReportBusy,
     Failed(Error),
 }
 
@@ -128,8 +128,8 @@ impl PendingAcquire {
             snapshot_requested: request.since,
             renews_in: request.config.until_renewal(cx.env.rng()),
             failures: None,
-            lost_races: 0,
-            is_beaten: false,
+            conflicts: 0,
+            must_report_busy: false,
             releases_written_until: None,
             waiter: Waiter::default(),
             request,
@@ -225,13 +225,13 @@ impl PendingAcquire {
         self.presence = Presence::MaybeInRecord { sent };
     }
 
-    pub(super) fn lost_races(&self) -> u32 {
-        self.lost_races
+    pub(super) fn conflicts(&self) -> u32 {
+        self.conflicts
     }
 
     /// Whether the acquisition must report the lock as busy, even if there is capacity.
-    pub(super) fn is_beaten(&self) -> bool {
-        self.is_beaten
+    pub(super) fn must_report_busy(&self) -> bool {
+        self.must_report_busy
     }
 
     /// Counts a conflict: a write based on `snapshot` lost to `winner`. The write may be another
@@ -241,8 +241,13 @@ impl PendingAcquire {
     /// repeat that attempt forever. An exclusive caller therefore gives up if another process held
     /// the lock during the call, which makes "busy" a true answer. A shared caller may have had
     /// capacity all along, so it tolerates several conflicts.
-    pub(super) fn on_lost_race(&mut self, snapshot: &Snapshot, winner: &Record, now: BootTime) {
-        self.lost_races += 1;
+    pub(super) fn on_any_write_conflict(
+        &mut self,
+        snapshot: &Snapshot,
+        winner: &Record,
+        now: BootTime,
+    ) {
+        self.conflicts += 1;
 
         let counter = snapshot.record().map(|record| record.token);
         let past = winner.history.iter().map(|hold| hold.token);
@@ -251,8 +256,8 @@ impl PendingAcquire {
             && tokens.any(|token| Some(token) > counter);
 
         let was_busy = was_taken && self.request.access.mode == Mode::Exclusive;
-        if self.request.wait.is_over(now) && (was_busy || self.lost_races >= MAX_CONFLICTS) {
-            self.is_beaten = true;
+        if self.request.wait.is_over(now) && (was_busy || self.conflicts >= MAX_CONFLICTS) {
+            self.must_report_busy = true;
         }
     }
 
@@ -431,11 +436,11 @@ impl PendingAcquire {
                 && !(self.request.is_run() && record.done.is_some())
                 && record.entry(self.id()).is_none()
         };
-        if self.is_beaten
+        if self.must_report_busy
             && self.request.role == Role::Single
             && record.is_some_and(has_nothing_to_report)
         {
-            return Resolution::Beaten;
+            return Resolution::ReportBusy;
         }
 
         if self.poll_is_stalled(in_flight, cx) {

@@ -213,11 +213,11 @@ impl HeldLease {
 
     /// Whether the release is due, and deleting the ticket is all that it requires.
     pub(super) fn can_release_by_deletion(&self) -> bool {
-        let has_nothing_to_say = self.release.as_ref().is_some_and(|release| {
+        let has_no_explanation = self.release.as_ref().is_some_and(|release| {
             matches!(release.kind(), ReleaseKind::Release | ReleaseKind::Abandon)
         });
         let stays_under_ticket = self.ticket.is_some() && self.crowd_ticket.is_some();
-        stays_under_ticket && has_nothing_to_say && self.is_release_due()
+        stays_under_ticket && has_no_explanation && self.is_release_due()
     }
 
     /// Whether the guard has ended.

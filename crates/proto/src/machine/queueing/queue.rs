@@ -195,11 +195,11 @@ impl Queue {
 // Listings.
 impl Queue {
     /// Asks the driver to list the queue, unless a listing is in flight or we are backing off after
-    /// a failure. The listing becomes overdue if it hasn't succeeded within the timeout `patience`.
+    /// a failure. The listing becomes overdue if it hasn't succeeded within `timeout`.
     pub(in crate::machine) fn list(
         &mut self,
         snapshot: &Snapshot,
-        patience: Duration,
+        timeout: Duration,
         outbox: &mut Outbox,
         cx: &mut Context<'_>,
     ) {
@@ -207,9 +207,9 @@ impl Queue {
             return;
         }
         // An old failure that was never retried says nothing about the store now, so start afresh.
-        let is_retry = self.retry_at.take().is_some_and(|at| cx.now.boot.since(at) < patience);
+        let is_retry = self.retry_at.take().is_some_and(|at| cx.now.boot.since(at) < timeout);
         if !is_retry {
-            self.overdue_at = Some(cx.after(patience));
+            self.overdue_at = Some(cx.after(timeout));
             self.retries = 0;
         }
 
@@ -636,11 +636,11 @@ mod tests {
         let mut queue = Queue::default();
         let mut outbox = Outbox::default();
         let mut env = TestEnv::with_longest_delays();
-        let patience = Duration::from_secs(5);
+        let timeout = Duration::from_secs(5);
         // Returns whether a listing is sent, and whether it is overdue. Every listing fails.
         let mut ask_at = |millis| {
             let mut cx = Context::new(later(Duration::from_millis(millis)), &mut env);
-            queue.list(&snapshot_of(free()), patience, &mut outbox, &mut cx);
+            queue.list(&snapshot_of(free()), timeout, &mut outbox, &mut cx);
             let is_sent = outbox.pop_background_action().is_some();
             if is_sent {
                 queue.on_listing_failed(&unavailable(), &cx);

@@ -128,7 +128,7 @@ impl Waiter {
         cx: &Context<'_>,
     ) -> WallTime {
         match self.since {
-            Some(since) => within_listings(since, snapshot),
+            Some(since) => clamp_to_queue_start(since, snapshot),
             None => ticket_time(request.since.wall, snapshot, cx),
         }
     }
@@ -156,16 +156,16 @@ impl Waiter {
         !std::mem::replace(&mut self.has_listed_ahead, true)
     }
 
-    /// Whether, as of the last poll, `patience` has passed since the queue last moved and since we
-    /// last checked on those ahead of us.
-    pub(in crate::machine) fn has_stood_still(
+    /// Whether, as of the last poll, `stalled_after` has passed since the queue last moved and since
+    /// we last checked on those ahead of us.
+    pub(in crate::machine) fn has_queue_stalled(
         &self,
         unmoved_since: BootTime,
-        patience: Duration,
+        stalled_after: Duration,
         snapshot: &Snapshot,
     ) -> bool {
         let since = unmoved_since.max(self.watched_at.unwrap_or_default());
-        snapshot.last_seen().since(since) >= patience
+        snapshot.last_seen().since(since) >= stalled_after
     }
 
     /// Returns whether we have never checked on those ahead of us, or not within `interval`. If the
@@ -284,18 +284,18 @@ impl Waiter {
 
 /// Returns the timestamp for a ticket whose wait began at `since` by our wall clock.
 pub(super) fn ticket_time(since: WallTime, snapshot: &Snapshot, cx: &Context<'_>) -> WallTime {
-    within_listings(corrected(since, snapshot, cx), snapshot)
+    clamp_to_queue_start(corrected_for_skew(since, snapshot, cx), snapshot)
 }
 
 /// Raises `since` to the record's `queue_from`, because listings don't show earlier tickets.
-fn within_listings(since: WallTime, snapshot: &Snapshot) -> WallTime {
+fn clamp_to_queue_start(since: WallTime, snapshot: &Snapshot) -> WallTime {
     let start = snapshot.record().and_then(|record| record.queue_from);
     start.map_or(since, |start| since.max(start))
 }
 
 /// Corrects `since` for our clock's skew, if the store's time reveals any. Otherwise a host whose
 /// clock is an hour fast would wait behind an hour of later arrivals.
-fn corrected(since: WallTime, snapshot: &Snapshot, cx: &Context<'_>) -> WallTime {
+fn corrected_for_skew(since: WallTime, snapshot: &Snapshot, cx: &Context<'_>) -> WallTime {
     let Some(store) = snapshot.store_time() else { return since };
 
     let our_time = cx.now.wall.minus(cx.now.boot.since(store.at));

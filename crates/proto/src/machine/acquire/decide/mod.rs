@@ -322,7 +322,7 @@ impl Decider<'_> {
             return Next::Finish(Ok(Reply::Busy(snapshot.clone().into(), None)));
         }
 
-        if self.acquire.is_beaten() {
+        if self.acquire.must_report_busy() {
             return Next::Finish(Ok(Reply::Busy(snapshot.clone().into(), Some(cx.now.boot))));
         }
 

@@ -458,7 +458,7 @@ impl Decider<'_> {
     /// and isn't waiting in the queue. If it takes a ticket, the processes that win will admit it.
     fn needs_admission(&self, cx: &Context<'_>) -> bool {
         self.acquire.request().access.mode == Mode::Shared
-            && self.acquire.lost_races() >= CONFLICTS_BEFORE_PRIORITY
+            && self.acquire.conflicts() >= CONFLICTS_BEFORE_PRIORITY
             && self.acquire.ticket_id().is_none()
             && self.batch.is_empty()
             && self.queue.is_usable(cx.now.boot)
@@ -627,8 +627,8 @@ impl Decider<'_> {
 
     /// Requests a listing without waiting for it.
     pub(super) fn list(&mut self, cx: &mut Context<'_>) {
-        let patience = self.acquire.request().config.request_allowance();
-        self.queue.list(self.view.snapshot, patience, self.outbox, cx);
+        let timeout = self.acquire.request().config.request_allowance();
+        self.queue.list(self.view.snapshot, timeout, self.outbox, cx);
     }
 
     /// Requests a listing and sleeps until it arrives. Returns `None` if the listing is overdue, in

@@ -29,7 +29,8 @@ impl Decider<'_> {
         head: &Ticket,
         cx: &mut Context<'_>,
     ) -> Option<Next> {
-        let in_its_way = self.view.snapshot.record().filter(|record| self.keeps_out(record, head));
+        let in_its_way =
+            self.view.snapshot.record().filter(|record| self.is_blocked_by_holders(record, head));
 
         if let Some(next) = in_its_way.and_then(|record| self.remove_expired(record, head, cx)) {
             return Some(next);
@@ -42,7 +43,7 @@ impl Decider<'_> {
     /// Entries whose tickets have ended don't count. They stay until the first waiter removes them,
     /// so if we blamed them for the stalled queue, we would never suspect that the first waiter is
     /// dead too.
-    fn keeps_out(&self, record: &Record, head: &Ticket) -> bool {
+    fn is_blocked_by_holders(&self, record: &Record, head: &Ticket) -> bool {
         let has_ended = |entry: &HolderEntry| {
             entry.ticket_id().is_some_and(|id| self.ticket_cache.has_ended(id))
         };
@@ -119,7 +120,7 @@ impl Decider<'_> {
         let listed_for = cx.now.boot.since(self.queue.listed_at()?);
         let may_look_expired = predecessor.time_left().is_some_and(|left| listed_for >= left);
 
-        let patience = match in_its_way {
+        let stalled_after = match in_its_way {
             // A priority ticket's owner needs only a few round trips, and blocks the whole queue.
             _ if predecessor.ticket.has_priority() => grace(cx) / 8,
             Some(record) => {
@@ -138,7 +139,7 @@ impl Decider<'_> {
 
         let unmoved_since = self.queue.unmoved_since(cx.now.boot);
         let watching_since = if lacks_ages { BootTime::default() } else { unmoved_since };
-        let is_due = waiter.has_stood_still(unmoved_since, patience, self.view.snapshot)
+        let is_due = waiter.has_queue_stalled(unmoved_since, stalled_after, self.view.snapshot)
             || (lacks_ages && waiter.poll_watch_is_older(shortest_ttl / 4, self.view.snapshot, cx))
             || waiter.poll_watched_expiry(watching_since, cx);
         if !is_due {

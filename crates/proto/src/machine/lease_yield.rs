@@ -5,8 +5,8 @@
 //! acquisitions would never get to send a request. To prevent that, the leases *yield* to them:
 //!
 //! - after each of a guard's operations;
-//! - after any other applied lease write, if the leases can spare the time and [`TurnPace`] allows
-//!   it.
+//! - after any other applied lease write, if the leases can spare the time and [`YieldLimiter`]
+//!   allows it.
 //!
 //! ```text
 //!  leases write ──► first round ──► acquisitions write ──► second round ──► leases write ──► …
@@ -33,7 +33,7 @@ use crate::types::time::BootTime;
 /// While other processes also write the record, the leases yield only after this many writes. With
 /// 4, two busy processes on the simulated S3 still rejected more callers than if they never
 /// yielded.
-pub(super) const LEASE_WRITES_PER_TURN: u32 = 8;
+pub(super) const LEASE_WRITES_PER_YIELD: u32 = 8;
 
 /// How long after a conflict we assume that other processes are still writing the record.
 ///
@@ -43,14 +43,14 @@ pub(super) const CONTENTION_MEMORY: Duration = Duration::from_secs(5);
 
 /// Whether updates and acquisitions may go ahead of releases that are due.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum OthersTurn {
+pub(super) enum LeaseYield {
     #[default]
     Over,
     FirstRound,
     SecondRound,
 }
 
-impl OthersTurn {
+impl LeaseYield {
     /// Returns the state that follows a round which was cut short.
     pub(super) fn after_unfinished_round(self) -> Self {
         match self {
@@ -65,13 +65,13 @@ impl OthersTurn {
 /// Yielding leads to more and smaller writes, sent back to back. Another process would then lose
 /// every race, and tell its callers "busy" even though the lock has capacity.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct TurnPace {
-    last_lost_race: Option<BootTime>,
+pub(super) struct YieldLimiter {
+    last_conflict: Option<BootTime>,
     /// The number of lease writes applied since the last write for an update or an acquisition.
     lease_writes: u32,
 }
 
-impl TurnPace {
+impl YieldLimiter {
     pub(super) fn on_write_finished(
         &mut self,
         source: WriteSource,
@@ -79,7 +79,7 @@ impl TurnPace {
         now: BootTime,
     ) {
         if let WriteOutcome::Conflict(_) = outcome {
-            self.last_lost_race = Some(now);
+            self.last_conflict = Some(now);
         }
         if source != WriteSource::Leases {
             self.lease_writes = 0;
@@ -88,8 +88,8 @@ impl TurnPace {
         }
     }
 
-    pub(super) fn is_turn_due(&self, now: BootTime) -> bool {
-        let is_alone = self.last_lost_race.is_none_or(|lost| now.since(lost) >= CONTENTION_MEMORY);
-        is_alone || self.lease_writes >= LEASE_WRITES_PER_TURN
+    pub(super) fn is_yield_due(&self, now: BootTime) -> bool {
+        let is_alone = self.last_conflict.is_none_or(|at| now.since(at) >= CONTENTION_MEMORY);
+        is_alone || self.lease_writes >= LEASE_WRITES_PER_YIELD
     }
 }
