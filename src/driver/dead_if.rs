@@ -102,7 +102,7 @@ impl DeadIf {
     async fn remove_dead(&self, record: &RecordHandle, waiter: &Owner) -> Result<()> {
         // A dead waiter only blocks us once the lock has capacity for another holder.
         let has_capacity =
-            record.last_seen().is_some_and(|current| current.has_room(Mode::Shared, 1));
+            record.last_seen().is_some_and(|current| current.has_capacity(Mode::Shared, 1));
         let has_freed_any = self.release_dead_holders(record, waiter).await?;
         if has_capacity || has_freed_any {
             self.remove_dead_waiters(record).await?;

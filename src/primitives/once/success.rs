@@ -24,7 +24,7 @@ use proto::lease::{LossReason, lost};
 use proto::machine::{Snapshot, Update, Wait};
 use proto::protocol::lock::why_entry_is_lost;
 use proto::protocol::once;
-use proto::protocol::once::{Completion, Standing};
+use proto::protocol::once::{Completion, RunStatus};
 use proto::types::error::{Error, ErrorKind, Result};
 use proto::types::holder::HolderId;
 use proto::types::token::FencingToken;
@@ -310,11 +310,11 @@ impl Success {
         }
 
         let record = updated.snapshot.record();
-        match once::standing(record, entry) {
+        match once::run_status(record, entry) {
             // One of our earlier writes was applied, although it appeared to fail.
-            Standing::Recorded => return Ok(Progress::Recorded),
-            Standing::Removed => {}
-            Standing::Unknown => lost_entries.is_untraceable = true,
+            RunStatus::Recorded => return Ok(Progress::Recorded),
+            RunStatus::Removed => {}
+            RunStatus::Unknown => lost_entries.is_untraceable = true,
         }
         let reason = match record {
             Some(record) => why_entry_is_lost(record, entry).into(),

@@ -1286,8 +1286,9 @@ impl RecordMachine {
     /// anyone yet, and a thousand of them at once would exhaust the bucket's write rate limit.
     pub fn should_test_deletion(&self, ticket: &Ticket) -> bool {
         let record = self.snapshot.record();
-        let has_room = record.is_none_or(|record| record.has_room(ticket.mode, ticket.permits));
-        ticket.mode == Mode::Exclusive || !has_room
+        let has_capacity =
+            record.is_none_or(|record| record.has_capacity(ticket.mode, ticket.permits));
+        ticket.mode == Mode::Exclusive || !has_capacity
     }
 
     /// Whether `ticket` is one of ours, or one of our leases is still under it.

@@ -433,7 +433,7 @@ fn raise_counter_if_late(
         written = written.min(store_time.at_most);
     }
 
-    if let Some(counter) = late_creation::lifted_counter(&record, written) {
+    if let Some(counter) = late_creation::raised_counter(&record, written) {
         Arc::make_mut(&mut record).token = counter;
     }
     record

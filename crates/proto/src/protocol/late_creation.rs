@@ -14,7 +14,7 @@
 //! how late its creation was. Two rules rely on this:
 //!
 //! 1. **Lift.** Any process that reads a creation applied at least [`MAX_DELAY`] late raises the
-//!    counter to the time at which it was applied ([`lifted_counter`]). Every write based on that
+//!    counter to the time at which it was applied ([`raised_counter`]). Every write based on that
 //!    read includes the new counter.
 //! 2. **Abandon.** An entry whose token predates such a lift never gets a guard ([`is_outdated`]).
 //!    Its acquisition starts over, regardless of which process wrote the entry.
@@ -48,7 +48,7 @@ const EARLIEST_TIME: u64 = 946_684_800_000_000;
 /// A later version can be mistaken for the first, for example after a waiter has set
 /// `wanted_since`. That is harmless: it's always safe to raise a counter to the store's time, and
 /// existing holders keep their guards.
-pub fn lifted_counter(record: &Record, last_modified: WallTime) -> Option<FencingToken> {
+pub fn raised_counter(record: &Record, last_modified: WallTime) -> Option<FencingToken> {
     if !may_be_first_version(record) {
         return None;
     }
@@ -123,10 +123,10 @@ mod tests {
     #[test]
     fn late_creation_is_lifted_to_its_time_and_leaves_all_its_entries_behind() {
         let mut record = creation();
-        assert_eq!(lifted_counter(&record, time_after(9 * MINUTE)), None);
+        assert_eq!(raised_counter(&record, time_after(9 * MINUTE)), None);
         assert!(!is_outdated(&record, &record.holders[0]));
 
-        record.token = lifted_counter(&record, time_after(11 * MINUTE)).unwrap();
+        record.token = raised_counter(&record, time_after(11 * MINUTE)).unwrap();
 
         assert_eq!(record.token, token(START + 660_000_000));
         assert!(record.holders.iter().all(|entry| is_outdated(&record, entry)));
@@ -150,16 +150,16 @@ mod tests {
         marked.save_last_modified(time_after(MINUTE));
 
         for record in [renewed, joined, marked, without_first_holder(&creation())] {
-            assert_eq!(lifted_counter(&record, late), None, "{record:?}");
+            assert_eq!(raised_counter(&record, late), None, "{record:?}");
         }
     }
 
     #[test]
     fn counter_is_lifted_only_from_and_to_a_plausible_time() {
         let ticket = Record::free(Kind::Ticket, 1, token(1));
-        assert_eq!(lifted_counter(&ticket, time_after(MINUTE)), None);
+        assert_eq!(raised_counter(&ticket, time_after(MINUTE)), None);
         let end_of_tokens = WallTime::from_micros(FencingToken::LAST.get() as i64);
-        assert_eq!(lifted_counter(&creation(), end_of_tokens), None);
+        assert_eq!(raised_counter(&creation(), end_of_tokens), None);
     }
 
     #[test]

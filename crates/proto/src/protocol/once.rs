@@ -35,7 +35,7 @@ pub struct Completion {
 
 /// What happened to a run whose entry is no longer in the record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum RunStatus {
     /// The entry was replaced by the run's result.
     Recorded,
     /// The entry was removed without a result, so none of the run's writes can still be applied.
@@ -90,11 +90,11 @@ pub fn finish_in_period(
 }
 
 /// Looks up what happened to the entry `id`. Called after [`finish`] has returned `None`.
-pub fn standing(current: Option<&Record>, id: HolderId) -> Standing {
+pub fn run_status(current: Option<&Record>, id: HolderId) -> RunStatus {
     match current.and_then(|current| current.history_entry(id)) {
-        Some(hold) if hold.ended == EndReason::Finished => Standing::Recorded,
-        Some(_) => Standing::Removed,
-        None => Standing::Unknown,
+        Some(hold) if hold.ended == EndReason::Finished => RunStatus::Recorded,
+        Some(_) => RunStatus::Removed,
+        None => RunStatus::Unknown,
     }
 }
 
@@ -203,7 +203,7 @@ mod tests {
         let taken = acquired(decide(Some(&running), 2, takeover_delay(TTL), None));
         let by = |record: &Record, number| finish(record, id(number), &completion(None), wall(9));
         assert_eq!(by(&taken, 1), None);
-        assert_eq!(standing(Some(&taken), id(1)), Standing::Removed);
+        assert_eq!(run_status(Some(&taken), id(1)), RunStatus::Removed);
         assert!(by(&taken, 2).unwrap().done.is_some());
         let failed = release(&running, own(1), None, wall(9)).unwrap();
         assert_eq!(by(&failed, 1), None);
@@ -212,15 +212,15 @@ mod tests {
     #[test]
     fn own_result_is_recognised_after_it_has_expired() {
         let record = done_by(1, Some(HOUR));
-        assert_eq!(standing(Some(&record), id(1)), Standing::Recorded);
+        assert_eq!(run_status(Some(&record), id(1)), RunStatus::Recorded);
         let again = acquired(decide(Some(&record), 2, Duration::ZERO, aged(HOUR + MARGIN)));
-        assert_eq!(standing(Some(&again), id(1)), Standing::Recorded);
+        assert_eq!(run_status(Some(&again), id(1)), RunStatus::Recorded);
     }
 
     #[test]
     fn run_without_a_trace_may_have_been_recorded() {
-        assert_eq!(standing(None, id(1)), Standing::Unknown);
-        assert_eq!(standing(Some(&done_by(2, None)), id(1)), Standing::Unknown);
+        assert_eq!(run_status(None, id(1)), RunStatus::Unknown);
+        assert_eq!(run_status(Some(&done_by(2, None)), id(1)), RunStatus::Unknown);
     }
 
     #[test]

@@ -195,7 +195,7 @@ impl Record {
     ///
     /// This is the mutual exclusion rule. It ignores the queue, and counts every entry, including
     /// expired ones.
-    pub fn has_room(&self, mode: Mode, permits: u32) -> bool {
+    pub fn has_capacity(&self, mode: Mode, permits: u32) -> bool {
         // A record with more holders would fail to decode, however many permits are left.
         if self.holders.len() >= MAX_HOLDERS {
             return false;
@@ -356,7 +356,7 @@ impl Record {
     /// Returns the most recent part of the history that has no gaps.
     ///
     /// This is the whole history, unless the history is full and starts with
-    /// [lasting](Self::lasting_holds) holds. Those are skipped, because there may be a gap after
+    /// [pinned](Self::pinned_holds) holds. Those are skipped, because there may be a gap after
     /// each.
     pub(crate) fn recent_history(&self) -> &[SharedHistoryEntry] {
         if self.history.len() < MAX_HISTORY {
@@ -372,7 +372,7 @@ impl Record {
     /// - The last run of a key, which plain holds could otherwise push out.
     /// - The last failure and the last success, so that an operator can still see them the next
     ///   morning for a job that runs every minute.
-    fn lasting_holds(&self) -> [Option<usize>; 4] {
+    fn pinned_holds(&self) -> [Option<usize>; 4] {
         // Don't retain a forgotten success. If it outlasted its `Forgotten` entry, it would count
         // as a success again.
         let ends = || self.history.iter().map(|hold| (hold.token, &hold.ended));
@@ -389,8 +389,8 @@ impl Record {
 
     /// Returns the index of the next hold to evict from a full history.
     fn oldest_dispensable_hold(&self) -> usize {
-        let lasting = self.lasting_holds();
-        (0..lasting.len()).find(|&place| !lasting.contains(&Some(place))).unwrap_or(lasting.len())
+        let pinned = self.pinned_holds();
+        (0..pinned.len()).find(|&place| !pinned.contains(&Some(place))).unwrap_or(pinned.len())
     }
 
     /// Ends the hold of `id` at time `at`. Does nothing if `id` isn't a holder.
@@ -524,7 +524,7 @@ impl Record {
         self.trim_history();
     }
 
-    /// Evicts the oldest holds until the history fits, keeping [lasting](Self::lasting_holds) ones.
+    /// Evicts the oldest holds until the history fits, keeping [pinned](Self::pinned_holds) ones.
     fn trim_history(&mut self) {
         while self.history.len() > MAX_HISTORY {
             let place = self.oldest_dispensable_hold();
@@ -735,12 +735,12 @@ mod tests {
     #[test]
     fn reader_leaves_room_for_readers_but_not_for_a_writer() {
         let mut record = free(Kind::RwLock);
-        assert!(record.has_room(Mode::Exclusive, 1));
+        assert!(record.has_capacity(Mode::Exclusive, 1));
 
         add_holder(&mut record, 1, Mode::Shared);
 
-        assert!(record.has_room(Mode::Shared, 1));
-        assert!(!record.has_room(Mode::Exclusive, 1));
+        assert!(record.has_capacity(Mode::Shared, 1));
+        assert!(!record.has_capacity(Mode::Exclusive, 1));
     }
 
     #[test]

@@ -115,7 +115,7 @@ impl Ticket {
     /// Parses a ticket's name. Returns `None` if the name isn't valid, as when it comes from
     /// another version or program.
     pub fn from_name(name: &str) -> Option<Self> {
-        if !is_well_spelled(name) {
+        if !is_valid_name(name) {
             return None;
         }
         let mut parts = name.split(SEPARATOR);
@@ -185,13 +185,14 @@ impl Serialize for Ticket {
 }
 
 /// Whether `name` is short enough for a ticket, and uses only characters that all stores preserve.
-fn is_well_spelled(name: &str) -> bool {
-    let is_allowed = |character| is_kept(character) || character == '_' || character == SEPARATOR;
+fn is_valid_name(name: &str) -> bool {
+    let is_allowed =
+        |character| needs_no_escape(character) || character == '_' || character == SEPARATOR;
     name.len() <= MAX_TICKET_NAME && name.chars().all(is_allowed)
 }
 
 /// Whether `character` can appear unescaped in a name.
-fn is_kept(character: char) -> bool {
+fn needs_no_escape(character: char) -> bool {
     character.is_ascii_alphanumeric() || matches!(character, '-' | '.')
 }
 
@@ -218,7 +219,7 @@ fn escape(text: &str, limit: usize) -> String {
 
 /// Escapes `character` if necessary, as `_` and two hexadecimal digits for each UTF-8 byte.
 fn escape_char(character: char) -> String {
-    if is_kept(character) {
+    if needs_no_escape(character) {
         return character.to_string();
     }
     character.encode_utf8(&mut [0; 4]).bytes().map(|byte| format!("_{byte:02x}")).collect()

@@ -235,8 +235,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         caught_by: Simulation,
         edits: &[replace(
             "crates/proto/src/protocol/admission/queue.rs",
-            "let must_wait = «!record.has_room(ticket.mode, ticket.permits)»",
-            "!record.has_room(ticket.mode, ticket.permits) && record.kind != Kind::Semaphore",
+            "let must_wait = «!record.has_capacity(ticket.mode, ticket.permits)»",
+            "!record.has_capacity(ticket.mode, ticket.permits) && record.kind != Kind::Semaphore",
         )],
     },
     Mutant {

@@ -15,7 +15,7 @@
 //!   │   ▲                                       │
 //!   │   │                                       ▼
 //!   │   └───── it is the first ───── creates a ticket, lists the queue, and polls
-//!   │ has room: write                           │ another process admits it
+//!   │ has capacity: write                       │ another process admits it
 //!   ▼                                           │
 //!  our entry is in the snapshot ◄───────────────┘
 //!   │ ready       │ over half a TTL old, or lacks what we asked for

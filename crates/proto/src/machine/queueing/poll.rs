@@ -88,7 +88,7 @@ impl WaitEstimate {
                 // holders block us.
                 None => {
                     let is_blocked =
-                        record.is_some_and(|it| !it.has_room(ticket.mode, ticket.permits));
+                        record.is_some_and(|it| !it.has_capacity(ticket.mode, ticket.permits));
                     turn.saturating_mul(writers + u32::from(is_blocked))
                 }
             }

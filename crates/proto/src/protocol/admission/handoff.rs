@@ -116,10 +116,10 @@ impl HandoffBatch {
         let batch_time =
             self.round_trip.saturating_mul(BATCH_ROUND_TRIPS).clamp(MIN_BATCH_TIME, MAX_BATCH_TIME);
         let is_time_up = now.since(self.started) >= batch_time;
-        let has_had_its_share = self.contested && self.handoffs >= MAX_CONTESTED_HANDOFFS;
+        let is_at_handoff_limit = self.contested && self.handoffs >= MAX_CONTESTED_HANDOFFS;
 
         // Without `exhausted`, we'd keep trying to reserve tokens when there are none left.
-        is_time_up || has_had_its_share || self.exhausted
+        is_time_up || is_at_handoff_limit || self.exhausted
     }
 
     /// Returns whether the lease has had more than one holder.

@@ -64,7 +64,7 @@ pub(super) enum Admission {
 
 /// Decides whether a contender with this `access` may become a holder.
 pub(super) fn admit(current: &Record, evidence: &Evidence<'_>, access: &Access) -> Admission {
-    let has_room = current.has_room(access.mode, access.permits);
+    let has_capacity = current.has_capacity(access.mode, access.permits);
 
     let mut ended = Vec::new();
     let mut unknown = Vec::new();
@@ -79,7 +79,7 @@ pub(super) fn admit(current: &Record, evidence: &Evidence<'_>, access: &Access) 
             HolderLiveness::TicketEnded(reason) => ended.push((entry.id, reason)),
             // Leave an expired holder alone if it isn't blocking us. It may still renew late and
             // continue.
-            HolderLiveness::Expired(_) if has_room => {}
+            HolderLiveness::Expired(_) if has_capacity => {}
             HolderLiveness::Expired(rule) => {
                 ended.push((entry.id, EndReason::Expired));
                 takeover = Some(rule);
@@ -88,7 +88,7 @@ pub(super) fn admit(current: &Record, evidence: &Evidence<'_>, access: &Access) 
     }
 
     // Most polls change nothing, so clone the record only if this could lead to a write.
-    if has_room || !ended.is_empty() {
+    if has_capacity || !ended.is_empty() {
         // The history is short, and the next holder needs to know about crashes. Append those last,
         // so that a crowd (many shared holders) leaving normally can't push them out.
         ended.sort_by_key(|(_, reason)| *reason == EndReason::Expired);
@@ -101,7 +101,7 @@ pub(super) fn admit(current: &Record, evidence: &Evidence<'_>, access: &Access) 
                 record.move_holder_to_history(id, reason, evidence.now.wall);
             }
         }
-        if record.has_room(access.mode, access.permits) {
+        if record.has_capacity(access.mode, access.permits) {
             return Admission::Admit { record, takeover };
         }
     }

@@ -267,7 +267,7 @@ pub fn admit_waiters(
         // Stop even if a later waiter would fit, because it must not overtake this one. Also stop
         // at the last token: a record with a larger one can't be written, so the whole write would
         // fail.
-        let must_wait = !record.has_room(ticket.mode, ticket.permits)
+        let must_wait = !record.has_capacity(ticket.mode, ticket.permits)
             || unlisted.is_some_and(|since| since < ticket.since)
             || record.token >= FencingToken::LAST;
         if must_wait {
@@ -299,7 +299,10 @@ pub fn first_overtaken<'a>(record: &Record, ahead: &'a [ListedTicket]) -> Option
         }
         permits += u64::from(ticket.permits);
         let is_over_limit = record.kind == Kind::Semaphore && permits > u64::from(record.limit);
-        if ticket.has_priority() || is_over_limit || !record.has_room(ticket.mode, ticket.permits) {
+        if ticket.has_priority()
+            || is_over_limit
+            || !record.has_capacity(ticket.mode, ticket.permits)
+        {
             return Some(ticket);
         }
     }

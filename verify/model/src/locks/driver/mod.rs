@@ -24,7 +24,7 @@ use proto::machine::{
 };
 use proto::protocol::admission::Access;
 use proto::protocol::expiry::{Expiry, TicketStatus, TicketStatuses, holder_validity, ticket};
-use proto::protocol::once::{self, Completion, Standing};
+use proto::protocol::once::{self, Completion, RunStatus};
 use proto::record::{EndReason, Kind, Mode, Payload, Record, StoredResult};
 use proto::storage::{Read, StoreTimeBounds, WriteOutcome};
 use proto::types::error::{Error, Result};
@@ -379,8 +379,8 @@ impl Driver<'_> {
         let Ok(Reply::Updated(snapshot, sent)) = reply else {
             return self.record_success(entry, token, true);
         };
-        match once::standing(snapshot.record(), entry) {
-            Standing::Recorded => {
+        match once::run_status(snapshot.record(), entry) {
+            RunStatus::Recorded => {
                 let milestone = match snapshot.record().and_then(|record| record.done.as_ref()) {
                     Some(_) => Milestone::ResultFoundApplied,
                     None => Milestone::ResultRemembered,
@@ -388,11 +388,11 @@ impl Driver<'_> {
                 self.note(sent.is_none(), milestone);
                 self.outputs.push(Output::Reported(token, Invariant::RecordedIsInRecord));
             }
-            Standing::Removed => {
+            RunStatus::Removed => {
                 self.note(true, Milestone::ResultRefused);
                 self.outputs.push(Output::Note(Note::Refused(token)));
             }
-            Standing::Unknown => {}
+            RunStatus::Unknown => {}
         }
     }
 

@@ -190,7 +190,7 @@ impl World {
                     && !other.was_admitted
                     && !may_go_on(id, &other.ticket)
                     && self.judge(state, id.process).holds_ticket(*id)
-                    && !new.has_room(other.ticket.mode, other.ticket.permits)
+                    && !new.has_capacity(other.ticket.mode, other.ticket.permits)
             })
         };
         let has_passed = ahead.iter().any(is_passed);

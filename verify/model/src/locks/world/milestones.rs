@@ -60,7 +60,7 @@ impl World {
         self.milestones.note(is_quiet && are_others == Some(true), Milestone::SeenUnannounced);
 
         let program = self.config.program(process);
-        let is_held_back = record.has_room(program.mode, program.permits)
+        let is_held_back = record.has_capacity(program.mode, program.permits)
             && state.priorities().any(|owner| owner != process);
         self.milestones.note(is_held_back, Milestone::HeldBackByPriority);
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use proto::protocol::expiry::{
     Evidence, Expiry, Observations, StoreTime, TicketStatus, TicketStatuses, ticket,
 };
-use proto::protocol::late_creation::lifted_counter;
+use proto::protocol::late_creation::raised_counter;
 use proto::protocol::prune::{Rules, Verdict, decide};
 use proto::record::Record;
 use proto::types::time::ClockReading;
@@ -143,7 +143,7 @@ impl World {
     /// If creating a record with this `body` is a late creation, records the milestones for that.
     pub(super) fn note_creation(&mut self, state: &State, writer: u8, body: &Body) {
         let now = self.config.store_time(state.tick);
-        if !state.deletions.is_empty() && lifted_counter(&body.record, now).is_some() {
+        if !state.deletions.is_empty() && raised_counter(&body.record, now).is_some() {
             let admits = body.acquisitions.iter().any(|it| it.process != writer);
             self.milestones.note(true, Milestone::CreatedLate);
             self.milestones.note(admits, Milestone::AdmittedByLateCreation);

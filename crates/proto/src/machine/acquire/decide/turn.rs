@@ -123,16 +123,18 @@ impl Decider<'_> {
 
         let snapshot = self.view.snapshot;
         let access = self.acquire.request().access;
-        let has_room = snapshot.record().is_none_or(|it| it.has_room(access.mode, access.permits));
+        let has_capacity =
+            snapshot.record().is_none_or(|it| it.has_capacity(access.mode, access.permits));
 
         // A recent listing shows nobody ahead, for example because another of our tasks made way.
         let place = self.place(cx);
         let listing = self.queue.recent_listing(self.acquire.started_op(), cx.now.boot);
-        if has_room && listing.is_some_and(|listing| listing.ahead_of(place).is_empty()) {
+        if has_capacity && listing.is_some_and(|listing| listing.ahead_of(place).is_empty()) {
             return false;
         }
 
-        let is_blocked_by_others = !has_room && self.view.leases.remote_holder(snapshot).is_some();
+        let is_blocked_by_others =
+            !has_capacity && self.view.leases.remote_holder(snapshot).is_some();
         let has_reason = snapshot.record().is_some_and(|record| {
             self.shows_queue(record) || self.must_queue_for_crowd(record, cx)
         }) || (access.queue && is_blocked_by_others);
@@ -552,9 +554,9 @@ impl Decider<'_> {
             // A waiter that died before it was admitted never extended its ticket, and must not
             // block us for a holder's full TTL. Only a read can tell whether a ticket was extended.
             let access = self.acquire.request().access;
-            let has_room = record.has_room(access.mode, access.permits);
+            let has_capacity = record.has_capacity(access.mode, access.permits);
             for listed in listing.all() {
-                let time_left = if has_room || self.ticket_cache.is_extended(listed.ticket.id) {
+                let time_left = if has_capacity || self.ticket_cache.is_extended(listed.ticket.id) {
                     listed.time_left_if_extended()
                 } else {
                     listed.time_left()

@@ -54,8 +54,8 @@ impl Decider<'_> {
 
         // Even a free lock lacks capacity for a ticket that wants more permits than the current
         // limit.
-        let has_room = head.has_priority() || alive.has_room(head.mode, head.permits);
-        !alive.holders.is_empty() && !has_room
+        let has_capacity = head.has_priority() || alive.has_capacity(head.mode, head.permits);
+        !alive.holders.is_empty() && !has_capacity
     }
 
     /// Removes holders whose own leases have expired, if the first waiter (`head`) has failed to.
