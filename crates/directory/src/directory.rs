@@ -42,7 +42,7 @@ pub(crate) struct Directory {
     pub(crate) root: Root,
     pub(crate) file_system: FileSystem,
     /// Whether the last timestamp we saw had sub-second precision.
-    pub(crate) has_fractions: AtomicBool,
+    pub(crate) has_subsecond_times: AtomicBool,
     /// When each directory was last swept, in seconds by the file system's clock.
     pub(crate) swept: Mutex<HashMap<PathBuf, i64>>,
 }

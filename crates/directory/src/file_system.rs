@@ -33,7 +33,7 @@ impl FileSystem {
     }
 
     /// Returns whether directory listings may be stale until this machine changes an entry.
-    pub(crate) fn lists_late(&self) -> bool {
+    pub(crate) fn may_have_stale_listings(&self) -> bool {
         self.mount.starts_with("fuse.sshfs ")
     }
 

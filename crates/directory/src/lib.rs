@@ -142,9 +142,9 @@ impl DirectoryStore {
         let meta = std::fs::metadata(&root.0).map_err(failed)?;
         let file_system = FileSystem::of(&root.0, &meta)?;
         // Trust the directory's timestamp only locally: a network client may have made it up.
-        let has_fractions = AtomicBool::new(file_system.is_local && meta.mtime_nsec() != 0);
+        let has_subsecond_times = AtomicBool::new(file_system.is_local && meta.mtime_nsec() != 0);
         let (threads, swept) = (Threads::start().map_err(failed)?, Mutex::default());
-        Ok(Self(Arc::new(Directory { threads, root, file_system, has_fractions, swept })))
+        Ok(Self(Arc::new(Directory { threads, root, file_system, has_subsecond_times, swept })))
     }
 
     /// Like [`open`](Self::open), but creates `root` if it is missing.
@@ -174,7 +174,7 @@ impl DirectoryStore {
     /// This is 100 ms if the file system has sub-second timestamps, and 2 s otherwise. Until
     /// `store_time` is first called, it may be 2 s on any file system.
     pub fn max_lag(&self) -> Duration {
-        if self.0.has_fractions.load(Ordering::Relaxed) { MAX_LAG } else { MAX_COARSE_LAG }
+        if self.0.has_subsecond_times.load(Ordering::Relaxed) { MAX_LAG } else { MAX_COARSE_LAG }
     }
 
     /// Returns the file system's current time, by creating a temporary file and reading its
@@ -195,7 +195,7 @@ impl DirectoryStore {
         self.run(|inner, _| {
             let failed = |error| file_error(&inner.root.0, error);
             let now = Staged::clock(&inner.root.0).map_err(failed)?;
-            inner.has_fractions.store(now.mtime_nsec() != 0, Ordering::Relaxed);
+            inner.has_subsecond_times.store(now.mtime_nsec() != 0, Ordering::Relaxed);
             inner.try_sweep(&inner.root.0, &now);
             Ok(last_modified(&now))
         })

@@ -124,7 +124,7 @@ impl DirectoryObject<'_> {
         let mut without_reference: Option<(BTreeSet<Tag>, u32)> = None;
         for attempt in 0..MAX_LISTINGS {
             pause_before(attempt);
-            if self.file_system.lists_late() && !self.refresh_listing() {
+            if self.file_system.may_have_stale_listings() && !self.refresh_listing() {
                 return Ok(None);
             }
 
