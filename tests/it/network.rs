@@ -1,5 +1,5 @@
-//! A simulated network between the processes and the bucket. It lets a test choose the fate of each
-//! request, and logs what the bucket applied.
+//! A simulated network between the processes and the bucket. It lets a test choose the outcome of
+//! each request, and logs what the bucket applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leaselock::{Store, StoreBuilder};
-use leaselock_test_support::bucket::{Dates, Fate, Request, Verb};
+use leaselock_test_support::bucket::{Dates, Request, RequestOutcome, Verb};
 use leaselock_test_support::clock::HookedClock;
 use leaselock_test_support::world::World;
 use object_store::PutMode;
@@ -22,8 +22,8 @@ pub(crate) enum Object {
     Scratch,
 }
 
-/// Chooses a request's fate, given its process, verb and object.
-type Decide = Box<dyn FnMut(usize, Verb, Object) -> Fate + Send>;
+/// Chooses a request's outcome, given its process, verb and object.
+type Decide = Box<dyn FnMut(usize, Verb, Object) -> RequestOutcome + Send>;
 
 /// The processes' connections. Processes are numbered from 0, in the order they start.
 pub(crate) struct Network {
@@ -67,8 +67,9 @@ impl Network {
         let connection = self.world.bucket.connect();
         connection.answer_after(&self.world.clock, ROUND_TRIP);
         let state = Arc::clone(&self.state);
-        connection
-            .on_request(move |request| state.lock().expect("no panic").fate_of(process, request));
+        connection.on_request(move |request| {
+            state.lock().expect("no panic").outcome_of(process, request)
+        });
         let state = Arc::clone(&self.state);
         connection.on_applied(move |request| {
             state.lock().expect("no panic").on_applied(process, request)
@@ -76,12 +77,12 @@ impl Network {
         self.world.builder_on(&connection)
     }
 
-    /// Calls `fate` for every later request, with its process number, verb and object.
+    /// Calls `outcome` for every later request, with its process number, verb and object.
     pub(crate) fn on_request(
         &self,
-        fate: impl FnMut(usize, Verb, Object) -> Fate + Send + 'static,
+        outcome: impl FnMut(usize, Verb, Object) -> RequestOutcome + Send + 'static,
     ) {
-        self.state().decide = Some(Box::new(fate));
+        self.state().decide = Some(Box::new(outcome));
     }
 
     /// Drops all further requests from `process`.
@@ -116,14 +117,18 @@ impl Network {
 }
 
 impl State {
-    fn fate_of(&mut self, process: usize, request: &Request) -> Fate {
-        let fate = match &mut self.decide {
-            _ if self.dead.contains(&process) => Fate::Lost,
+    fn outcome_of(&mut self, process: usize, request: &Request) -> RequestOutcome {
+        let outcome = match &mut self.decide {
+            _ if self.dead.contains(&process) => RequestOutcome::Lost,
             Some(decide) => decide(process, request.verb, object_at(&request.key)),
-            None => Fate::Plain,
+            None => RequestOutcome::Plain,
         };
         // As on a real network, dropping the future must not recall the request.
-        if fate == Fate::Plain { Fate::Late(Duration::ZERO) } else { fate }
+        if outcome == RequestOutcome::Plain {
+            RequestOutcome::Late(Duration::ZERO)
+        } else {
+            outcome
+        }
     }
 
     fn on_applied(&mut self, process: usize, request: &Request) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use leaselock::{Error, Store};
-use leaselock_test_support::bucket::{Bucket, Fate};
+use leaselock_test_support::bucket::{Bucket, RequestOutcome};
 use leaselock_test_support::proxy::draw;
 use leaselock_test_support::timing::ms;
 use leaselock_test_support::world::World;
@@ -25,9 +25,9 @@ fn stall_at_random(connection: &Bucket, seed: u64) {
     connection.on_request(move |_| {
         let drawn = draw(seed, seen.fetch_add(1, SeqCst));
         match drawn % 200 {
-            0 => Fate::Late(Duration::from_millis(1000 + (drawn >> 32) % 4000)),
-            1 => Fate::Unanswered,
-            _ => Fate::Plain,
+            0 => RequestOutcome::Late(Duration::from_millis(1000 + (drawn >> 32) % 4000)),
+            1 => RequestOutcome::Unanswered,
+            _ => RequestOutcome::Plain,
         }
     });
 }

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use leaselock_test_support::bucket::{Counted, Dates, Fate, Limits, Verb};
+use leaselock_test_support::bucket::{Counted, Dates, Limits, RequestOutcome, Verb};
 use leaselock_test_support::clock::{HookedClock, VirtualClock};
 use leaselock_test_support::record::count_writes;
 use leaselock_test_support::timing::{ms, seconds};
@@ -143,7 +143,7 @@ async fn hosts_keep_their_rate_under_a_write_limit() {
         world.bucket.configure(|profile| profile.limits = Limits::STRICT_S3);
         let rng = Mutex::new(fastrand::Rng::with_seed(seed));
         world.bucket.on_request(move |_| {
-            Fate::Late(Duration::from_micros(rng.lock().expect("no panic").u64(..4_000)))
+            RequestOutcome::Late(Duration::from_micros(rng.lock().expect("no panic").u64(..4_000)))
         });
         let users = contend(&world, &vec![Duration::ZERO; hosts]).await;
         world.clock.pass(seconds(5)).await;
@@ -296,9 +296,9 @@ async fn writes_beside_503(is_refused: impl FnMut(Duration) -> bool + Send + 'st
     let is_refused = Mutex::new(is_refused);
     world.bucket.on_request(move |request| {
         if request.verb == Verb::Put && is_refused.lock().expect("no panic")(clock.elapsed()) {
-            return Fate::THROTTLED;
+            return RequestOutcome::THROTTLED;
         }
-        Fate::Plain
+        RequestOutcome::Plain
     });
 
     let users = contend(&world, &[ms(1)]).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leaselock::{Store, TaskRuntime};
-use leaselock_benches::bucket::{Bucket, Cloud, Dates, Fate, Limits, Request, Verb};
+use leaselock_benches::bucket::{Bucket, Cloud, Dates, Limits, Request, RequestOutcome, Verb};
 use serde::{Deserialize, Serialize};
 
 use super::clock::HostClock;
@@ -76,8 +76,8 @@ pub(super) fn connect(bucket: &Bucket, has_stalls: bool) -> Bucket {
     });
     // Writes and deletions reach the store even if the sender stops waiting for the response.
     connection.on_request(|request| match request.verb {
-        Verb::Put | Verb::Delete => Fate::Late(Duration::ZERO),
-        Verb::Get | Verb::List => Fate::Plain,
+        Verb::Put | Verb::Delete => RequestOutcome::Late(Duration::ZERO),
+        Verb::Get | Verb::List => RequestOutcome::Plain,
     });
     connection
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::Fault;
-use leaselock_test_support::timing::{EXPIRING_TTL, PATIENT_TTL};
+use leaselock_test_support::timing::{EXPIRING_TTL, STALL_PROOF_TTL};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
@@ -134,7 +134,7 @@ impl Contest<'_> {
         let long = self.trouble != Trouble::None && round.is_multiple_of(4);
         let sleep = if long { EXPIRING_TTL * 5 / 4 } else { Duration::from_millis(20) };
         // Without faults every run must succeed, so the lease has to survive a host stall.
-        let ttl = if self.trouble == Trouble::None { PATIENT_TTL } else { EXPIRING_TTL };
+        let ttl = if self.trouble == Trouble::None { STALL_PROOF_TTL } else { EXPIRING_TTL };
         let ttl = humantime::format_duration(ttl).to_string();
         let mut command = leaselock(self.url, self.files.path());
         command.args(["run", "--quiet", "--json", "--no-check", "--ttl", &ttl, "counter", "--"]);

@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
-use leaselock_test_support::timing::{PATIENT_TTL, SHORT_TTL, SHORT_TTL_ARG};
+use leaselock_test_support::timing::{SHORT_TTL, SHORT_TTL_ARG, STALL_PROOF_TTL};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::SndBuf;
@@ -555,7 +555,7 @@ fn duplicate_that_gives_up_leaves_the_work_running() {
 #[test]
 fn broken_run_is_reported_unasked_and_freed_by_its_failure() {
     let sandbox = Sandbox::new();
-    let mut hold = Hold::held(&sandbox, &["--once", "--ttl", &format!("{PATIENT_TTL:?}")]);
+    let mut hold = Hold::held(&sandbox, &["--once", "--ttl", &format!("{STALL_PROOF_TTL:?}")]);
     assert_code(&sandbox.output(&["break", "--force", "a"]), 0);
     assert_eq!(hold.expect("lost")["reason"], "broken");
 

@@ -10,7 +10,7 @@ use futures::future::{join_all, try_join_all};
 use leaselock::clock::Clock as _;
 use leaselock::inspect::EndReason;
 use leaselock::{Break, ErrorKind, HolderId, LeasePhase, Lock, LockGuard, LossReason, Result};
-use leaselock_test_support::bucket::{FailKind, Fate, Request, Verb};
+use leaselock_test_support::bucket::{FailKind, Request, RequestOutcome, Verb};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::world::World;
 use object_store::ObjectStoreExt;
@@ -139,7 +139,7 @@ async fn crowd_has_its_whole_ttl_without_writing_the_record() {
     let counter = Arc::clone(&reads);
     next.connection.on_request(move |request| {
         counter.fetch_add(is_for_ticket(request, Verb::Get).into(), SeqCst);
-        Fate::Plain
+        RequestOutcome::Plain
     });
     let wait = next.writer().ttl(HOUR);
     assert!(world.clock.within(6 * MINUTE, wait.acquire_timeout(5 * MINUTE)).await.is_busy());
@@ -397,8 +397,8 @@ async fn break_outlasts_failed_requests_of_every_kind() {
     let operator = Process::new(&world).await;
     let requests = AtomicU32::new(0);
     operator.connection.on_request(move |_| match requests.fetch_add(1, SeqCst) % 5 {
-        0 => Fate::Fails(FailKind::BeforeGeneric),
-        _ => Fate::Plain,
+        0 => RequestOutcome::Fails(FailKind::BeforeGeneric),
+        _ => RequestOutcome::Plain,
     });
 
     let lock = operator.writer();
@@ -421,7 +421,7 @@ async fn holder_ends_its_own_entry_if_the_break_has_only_reached_its_ticket() {
     let operator = Process::new(&world).await;
     operator.connection.on_request(|request| {
         let is_for_lock = request.verb == Verb::Put && request.key.as_ref() == "x.lock";
-        if is_for_lock { Fate::DENIED } else { Fate::Plain }
+        if is_for_lock { RequestOutcome::DENIED } else { RequestOutcome::Plain }
     });
     let (lock, order) = (operator.store.lock("x"), Break::expecting(hung.token()));
     let error = world.clock.within(MINUTE, lock.break_lease(order)).await.expect_err("fails");
@@ -514,16 +514,16 @@ async fn take_turns_with_limited_deletions(deletions_a_second: usize) {
         // Throttle only ticket deletions. A real bucket reports its time in responses, so it has no
         // time object that also needs deleting.
         if !is_for_ticket(request, Verb::Delete) {
-            return Fate::Plain;
+            return RequestOutcome::Plain;
         }
         let (now, mut recent) = (clock.now().boot, recent.lock().expect("locks"));
         recent.retain(|at| now.since(*at) < SECOND);
         if recent.len() >= deletions_a_second {
             refused.store(true, SeqCst);
-            return Fate::THROTTLED;
+            return RequestOutcome::THROTTLED;
         }
         recent.push(now);
-        Fate::Plain
+        RequestOutcome::Plain
     });
 
     let end = world.clock.now().boot.plus(15 * SECOND);
@@ -550,13 +550,13 @@ async fn take_turns_with_limited_deletions(deletions_a_second: usize) {
 
 #[tokio::test(start_paused = true)]
 async fn ticket_that_cannot_be_deleted_is_closed_and_delays_nobody() {
-    for refusal in [Fate::DENIED, Fate::THROTTLED] {
+    for refusal in [RequestOutcome::DENIED, RequestOutcome::THROTTLED] {
         let world = World::new().with_round_trip(ROUND_TRIP);
         let holder = hold(&world, Process::new(&world).await.writer()).await;
         let leaving = Process::new(&world).await;
         let waiting = queue(&world, [leaving.writer()]).await.remove(0);
         leaving.connection.on_request(move |request| {
-            if is_for_ticket(request, Verb::Delete) { refusal } else { Fate::Plain }
+            if is_for_ticket(request, Verb::Delete) { refusal } else { RequestOutcome::Plain }
         });
         let next = queue(&world, [Process::new(&world).await.writer()]).await.remove(0);
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use leaselock::clock::Clock;
 use leaselock::inspect::EndReason;
 use leaselock::{Break, Lock, LockGuard, LockOptions, LossReason, ReleaseOutcome, Result, Store};
-use leaselock_test_support::bucket::{Bucket, Fate, Line, Verb};
+use leaselock_test_support::bucket::{Bucket, Line, RequestOutcome, Verb};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::HookedClock;
 use leaselock_test_support::world::World;
@@ -353,7 +353,7 @@ async fn distant_waiter_that_times_a_short_ticket_still_polls() {
     let counter = Arc::clone(&polls);
     line.on_request(move |request| {
         counter.fetch_add((request.key.as_ref() == "x.lock").into(), SeqCst);
-        Fate::Plain
+        RequestOutcome::Plain
     });
     sleep(SECOND * 10).await;
 
@@ -362,12 +362,15 @@ async fn distant_waiter_that_times_a_short_ticket_still_polls() {
 
 #[tokio::test(start_paused = true)]
 async fn fair_waiter_gets_a_free_lock_whatever_becomes_of_its_listings() {
-    for fate in [Fate::Late(SECOND * 6), Fate::Lost, Fate::THROTTLED] {
+    for fault in [RequestOutcome::Late(SECOND * 6), RequestOutcome::Lost, RequestOutcome::THROTTLED]
+    {
         let world = World::new();
         let (holder, _) = process_at(&world, NEAR).await;
         let guard = FAIR(&holder).acquire().await.expect("is free");
         let (store, line) = process_at(&world, NEAR).await;
-        line.on_request(move |request| if request.verb == Verb::List { fate } else { Fate::Plain });
+        line.on_request(
+            move |request| if request.verb == Verb::List { fault } else { RequestOutcome::Plain },
+        );
         let waiting = tokio::spawn(async move { FAIR(&store).acquire_timeout(SECOND * 30).await });
         sleep(SECOND * 3).await;
 
@@ -375,7 +378,7 @@ async fn fair_waiter_gets_a_free_lock_whatever_becomes_of_its_listings() {
 
         let guard = timeout(SECOND * 5, waiting).await.expect("is in time").unwrap();
         assert!(guard.expect("acquires").is_held());
-        assert!(line.counts().lists < 20, "{fate:?}");
+        assert!(line.counts().lists < 20, "{fault:?}");
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use leaselock_test_support::bucket::{Fate, Verb};
+use leaselock_test_support::bucket::{RequestOutcome, Verb};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::timing::{ms, seconds};
 use leaselock_test_support::users::Users;
@@ -33,9 +33,11 @@ async fn late_duplicate_of_a_ticket_costs_at_most_its_ttl() {
     let users = Users::new(&world.clock);
     busy_processes(&network, &users, 4).await;
     world.clock.pass(seconds(3)).await;
-    let mut fault = Some(Fate::Doubled(seconds(5)));
+    let mut fault = Some(RequestOutcome::Doubled(seconds(5)));
     network.on_request(move |_, verb, object| {
-        fault.take_if(|_| (verb, object) == (Verb::Put, Object::Ticket)).unwrap_or(Fate::Plain)
+        fault
+            .take_if(|_| (verb, object) == (Verb::Put, Object::Ticket))
+            .unwrap_or(RequestOutcome::Plain)
     });
     assert!(users.turns_in(seconds(5)).await.len() > 20, "the ticket has had its turn");
     // The duplicate is indistinguishable from the ticket of a waiter that has just died.
@@ -54,8 +56,10 @@ async fn late_duplicate_of_the_first_deletion_ends_no_ticket() {
     let held = network.process().await.lock("x").acquire().await.expect("acquires");
     let (doubled, has_doubled) = std::sync::mpsc::channel();
     network.on_request(move |_, verb, object| match (verb, object) {
-        (Verb::Delete, Object::Ticket) if doubled.send(()).is_ok() => Fate::Doubled(seconds(3)),
-        _ => Fate::Plain,
+        (Verb::Delete, Object::Ticket) if doubled.send(()).is_ok() => {
+            RequestOutcome::Doubled(seconds(3))
+        }
+        _ => RequestOutcome::Plain,
     });
     for user in 1..=2 {
         users.start(user, network.process().await.lock("x").fair(), seconds(8));
@@ -107,8 +111,8 @@ async fn abandoned_tickets(count: u32) {
     users.hold(1, other.lock("x").acquire().await.expect("acquires"), ms(1)).await;
     let held = other.lock("x").acquire().await.expect("acquires");
     network.on_request(|process, verb, object| match (process, verb, object) {
-        (0, Verb::Put, Object::Ticket) => Fate::Doubled(seconds(60)),
-        _ => Fate::Plain,
+        (0, Verb::Put, Object::Ticket) => RequestOutcome::Doubled(seconds(60)),
+        _ => RequestOutcome::Plain,
     });
     for _ in 0..count {
         let attempt = leaver.lock("x").fair().acquire_timeout(seconds(1)).await;
@@ -165,11 +169,17 @@ async fn random_run(seed: u64, hit: &Hit) -> bool {
     network.on_request(move |_, verb, object| {
         // Requests for objects other than the record are rarer, so they get a higher fault rate.
         if dice.u32(..100) >= if object == Object::Record { percent } else { 25 } {
-            return Fate::Late(ms(dice.u64(..20)));
+            return RequestOutcome::Late(ms(dice.u64(..20)));
         }
         let (fault, by) = (dice.usize(..8) % 5, ms(dice.u64(..12_000)));
         hit.lock().expect("no panic").insert((verb, object, fault));
-        [Fate::Late(by), Fate::Doubled(by), Fate::Lost, Fate::Unanswered, Fate::THROTTLED][fault]
+        [
+            RequestOutcome::Late(by),
+            RequestOutcome::Doubled(by),
+            RequestOutcome::Lost,
+            RequestOutcome::Unanswered,
+            RequestOutcome::THROTTLED,
+        ][fault]
     });
     let processes = rng.usize(3..=5);
     for process in 0..processes {
@@ -184,7 +194,7 @@ async fn random_run(seed: u64, hit: &Hit) -> bool {
     network.kill(0);
     network.set_store_clock_ahead([0, 60, -60][rng.usize(..3)]);
     world.clock.pass_until(seconds(40)).await;
-    network.on_request(move |_, _, _| Fate::Late(ms(rng.u64(..20))));
+    network.on_request(move |_, _, _| RequestOutcome::Late(ms(rng.u64(..20))));
     // Wait for the last duplicates to arrive.
     world.clock.pass(seconds(12)).await;
     let mut waiting: BTreeSet<_> = (1..processes).collect();

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use leaselock::{ErrorKind, ReleaseOutcome, Store};
-use leaselock_test_support::bucket::{Bucket, FailKind, Fate, Verb};
+use leaselock_test_support::bucket::{Bucket, FailKind, RequestOutcome, Verb};
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::world::{World, one_way_to_a_cloud};
 use object_store::ObjectStoreExt;
@@ -41,31 +41,31 @@ async fn warm_process(world: &World) -> (Store, Bucket) {
     (store, connection)
 }
 
-/// Applies `fates`, in order, to the next requests with this `verb`.
-fn script<const N: usize>(connection: &Bucket, verb: Verb, fates: [Fate; N]) {
-    let fates = Mutex::new(fates.into_iter());
+/// Applies `faults`, in order, to the next requests with this `verb`.
+fn script<const N: usize>(connection: &Bucket, verb: Verb, faults: [RequestOutcome; N]) {
+    let faults = Mutex::new(faults.into_iter());
     connection.on_request(move |request| {
-        let fate = if request.verb == verb { fates.lock().expect("locks").next() } else { None };
-        fate.unwrap_or(Fate::Plain)
+        let fault = if request.verb == verb { faults.lock().expect("locks").next() } else { None };
+        fault.unwrap_or(RequestOutcome::Plain)
     });
 }
 
 /// Hazard H71.
 #[tokio::test(start_paused = true)]
 async fn copy_overtakes_a_stalled_request_which_then_changes_nothing() {
-    for (verb, fate) in [
-        (Verb::Get, Fate::Late(STALL)),
-        (Verb::Put, Fate::Late(STALL)),
+    for (verb, fault) in [
+        (Verb::Get, RequestOutcome::Late(STALL)),
+        (Verb::Put, RequestOutcome::Late(STALL)),
         // The copy then gets a 412, which must not be mistaken for a lost race.
-        (Verb::Put, Fate::Unanswered),
+        (Verb::Put, RequestOutcome::Unanswered),
     ] {
         let world = World::new();
         let (store, connection) = warm_process(&world).await;
-        script(&connection, verb, [fate]);
+        script(&connection, verb, [fault]);
 
         let (guard, took) = world.clock.timed(store.lock("x").try_acquire()).await;
 
-        assert!(took < 350 * MS, "{verb:?} {fate:?}: {took:?}");
+        assert!(took < 350 * MS, "{verb:?} {fault:?}: {took:?}");
         assert_eq!(connection.counts().writes(), if verb == Verb::Put { 2 } else { 1 });
         let released = guard.expect("acquires").release().await;
         assert_eq!(released.expect("releases"), ReleaseOutcome::Released);
@@ -81,7 +81,11 @@ async fn refusal_of_the_copy_is_no_answer_while_the_original_may_be_applied() {
     for refusal in [FailKind::BeforeConflict409, FailKind::BeforeNotSupported] {
         let world = World::new();
         let (store, connection) = warm_process(&world).await;
-        script(&connection, Verb::Put, [Fate::Late(STALL), Fate::Fails(refusal)]);
+        script(
+            &connection,
+            Verb::Put,
+            [RequestOutcome::Late(STALL), RequestOutcome::Fails(refusal)],
+        );
 
         let (guard, took) = world.clock.timed(store.lock("x").try_acquire()).await;
 
@@ -94,8 +98,8 @@ async fn refusal_of_the_copy_is_no_answer_while_the_original_may_be_applied() {
 /// Hazard H71.
 #[tokio::test(start_paused = true)]
 async fn write_has_only_failed_if_its_copy_has_too() {
-    let refused = Fate::Fails(FailKind::BeforeNotSupported);
-    for (copy, is_applied) in [(Fate::Late(STALL), true), (refused, false)] {
+    let refused = RequestOutcome::Fails(FailKind::BeforeNotSupported);
+    for (copy, is_applied) in [(RequestOutcome::Late(STALL), true), (refused, false)] {
         let world = World::new();
         let (store, connection) = warm_process(&world).await;
         script(&connection, Verb::Put, [refused, copy]);
@@ -123,7 +127,7 @@ async fn copy_that_has_lost_a_race_reports_the_winner() {
     let world = World::new();
     let (slow, connection) = warm_process(&world).await;
     let (rival, _) = warm_process(&world).await;
-    script(&connection, Verb::Put, [Fate::Late(STALL)]);
+    script(&connection, Verb::Put, [RequestOutcome::Late(STALL)]);
 
     let (slow, rival) = (slow.lock("x"), rival.lock("x"));
     let ((lost, took), won) =
@@ -140,7 +144,7 @@ async fn copy_that_has_lost_a_race_reports_the_winner() {
 async fn overtaken_creation_that_arrives_after_a_prune_lowers_no_token() {
     let world = World::new();
     let (store, connection) = warm_process(&world).await;
-    script(&connection, Verb::Put, [Fate::Late(2 * HOUR)]);
+    script(&connection, Verb::Put, [RequestOutcome::Late(2 * HOUR)]);
     let mut last_token = None;
     for _ in 0..3 {
         let (guard, took) = world.clock.timed(store.lock("x").acquire()).await;
@@ -169,10 +173,10 @@ async fn tickets_are_not_written_twice() {
     let seen = Arc::clone(&bodies);
     connection.on_request(move |request| {
         if request.verb != Verb::Put || !request.key.as_ref().ends_with(".ticket") {
-            return Fate::Plain;
+            return RequestOutcome::Plain;
         }
         seen.lock().expect("locks").push(request.body.clone());
-        Fate::Late(STALL)
+        RequestOutcome::Late(STALL)
     });
 
     let guard = holder.lock("x").fair().acquire().await.expect("acquires");
@@ -204,7 +208,7 @@ async fn read_finds_a_ticket_whose_answer_has_stalled() {
         crowd.push(reader.acquire().await.expect("has room"));
     }
     connection.reset();
-    script(&connection, Verb::Put, [Fate::Unanswered]);
+    script(&connection, Verb::Put, [RequestOutcome::Unanswered]);
 
     let (guard, took) = world.clock.timed(reader.acquire()).await;
 
@@ -230,7 +234,7 @@ async fn release_waits_neither_for_a_stalled_listing_nor_for_a_stalled_deletion(
         let release = async {
             sleep(STALL).await;
             connection.reset();
-            script(&connection, verb, [Fate::Lost]);
+            script(&connection, verb, [RequestOutcome::Lost]);
             world.clock.timed(turn.expect("acquires").release()).await.1
         };
 
@@ -251,11 +255,11 @@ async fn listing_that_is_always_slow_gets_only_one_copy() {
     let counter = Arc::clone(&copies);
     connection.on_request(move |request| {
         if request.verb != Verb::List {
-            return Fate::Plain;
+            return RequestOutcome::Plain;
         }
         let previous = last_sent.lock().expect("locks").replace(Instant::now());
         counter.fetch_add(previous.is_some_and(|it| it.elapsed() < 800 * MS).into(), SeqCst);
-        Fate::Late(800 * MS)
+        RequestOutcome::Late(800 * MS)
     });
 
     for _ in 0..6 {
@@ -278,7 +282,7 @@ async fn listing_that_is_always_slow_gets_only_one_copy() {
 async fn stall_that_gets_no_copy_does_not_delay_the_next_copy() {
     let world = World::new();
     let (store, connection) = warm_process(&world).await;
-    script(&connection, Verb::Put, [Fate::Late(STALL), Fate::Late(STALL)]);
+    script(&connection, Verb::Put, [RequestOutcome::Late(STALL), RequestOutcome::Late(STALL)]);
 
     let (written, took) = world.clock.timed(store.objects().put_new("data", "1")).await;
     written.expect("writes");
@@ -295,8 +299,8 @@ async fn at_most_a_tenth_of_the_requests_get_a_copy() {
     let (store, connection) = warm_process(&world).await;
     let seen = AtomicU64::new(0);
     connection.on_request(move |_| match seen.fetch_add(1, SeqCst) % 3 {
-        0 => Fate::Late(STALL),
-        _ => Fate::Plain,
+        0 => RequestOutcome::Late(STALL),
+        _ => RequestOutcome::Plain,
     });
 
     for number in 0..300 {
@@ -314,7 +318,7 @@ async fn no_copy_is_sent_while_the_slots_are_full() {
         let world = World::new();
         let connection = connect(&world);
         let store = world.builder_on(&connection).max_requests(16).open().await.expect("opens");
-        connection.on_request(|_| Fate::Late(STALL));
+        connection.on_request(|_| RequestOutcome::Late(STALL));
 
         let locks: Vec<_> = (0..reads).map(|number| store.lock(number.to_string())).collect();
         try_join_all(locks.iter().map(|lock| lock.inspect())).await.expect("reads");

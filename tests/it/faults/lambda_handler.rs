@@ -11,7 +11,7 @@ use std::time::Duration;
 use example::{LOCK, handle};
 use leaselock::inspect::EndReason;
 use leaselock::{ErrorKind, Store};
-use leaselock_test_support::bucket::{Bucket, FailKind, Fate, Line, Verb};
+use leaselock_test_support::bucket::{Bucket, FailKind, Line, RequestOutcome, Verb};
 use leaselock_test_support::world::World;
 
 const TIME_LIMIT: Duration = Duration::from_secs(60);
@@ -70,8 +70,8 @@ async fn entry_that_an_outage_has_left_behind_costs_no_later_call() {
     // The outage starts with a write that is applied, but whose response is lost.
     let line = connection.clone();
     connection.on_request(|request| match request.verb {
-        Verb::Put => Fate::Fails(FailKind::AfterGeneric),
-        _ => Fate::Plain,
+        Verb::Put => RequestOutcome::Fails(FailKind::AfterGeneric),
+        _ => RequestOutcome::Plain,
     });
     connection.on_applied(move |_| line.set_line(Line::Down));
     assert_eq!(kind_of_failure(&store).await, Some(ErrorKind::Unavailable));
@@ -80,7 +80,7 @@ async fn entry_that_an_outage_has_left_behind_costs_no_later_call() {
     let (other, _) = instance(&world).await;
     handle(&other, "2", TIME_LIMIT).await.expect("takes over in time");
 
-    connection.on_request(|_| Fate::Plain);
+    connection.on_request(|_| RequestOutcome::Plain);
     connection.on_applied(|_| {});
     connection.set_line(Line::Up);
     handle(&store, "3", TIME_LIMIT).await.expect("the store works again");

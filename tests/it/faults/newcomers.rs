@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join;
 use leaselock::{Break, LockGuard};
-use leaselock_test_support::bucket::{Fate, Verb};
+use leaselock_test_support::bucket::{RequestOutcome, Verb};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::timing::{ms, seconds};
 use leaselock_test_support::users::Users;
@@ -182,8 +182,8 @@ async fn abandoned_takeover_hides_no_crash() {
     let _dead = dead_holder(&network).await;
     world.clock.pass(seconds(40)).await;
     network.on_request(|process, verb, object| match (process, verb, object) {
-        (1, Verb::Put, Object::Record) => Fate::Late(seconds(2)),
-        _ => Fate::Plain,
+        (1, Verb::Put, Object::Record) => RequestOutcome::Late(seconds(2)),
+        _ => RequestOutcome::Plain,
     });
     let lock = network.process().await.lock("x");
     assert!(world.clock.timeout(seconds(1), lock.acquire()).await.is_none());

@@ -9,18 +9,18 @@ use leaselock::once::Start;
 use leaselock::quorum::Quorum;
 use leaselock::schedule::Schedule;
 use leaselock::{ErrorKind, Result, Store};
-use leaselock_test_support::bucket::{Bucket, FailKind, Fate, Line};
+use leaselock_test_support::bucket::{Bucket, FailKind, Line, RequestOutcome};
 use leaselock_test_support::world::World;
 use object_store::ObjectStoreExt;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Fails `count` consecutive requests, starting with request number `first`.
-fn fail_from(connection: &Bucket, first: u64, count: u64, fate: Fate) {
+fn fail_from(connection: &Bucket, first: u64, count: u64, fault: RequestOutcome) {
     let sent = AtomicU64::new(0);
     connection.on_request(move |_| {
         let number = sent.fetch_add(1, SeqCst);
-        if (first..first + count).contains(&number) { fate } else { Fate::Plain }
+        if (first..first + count).contains(&number) { fault } else { RequestOutcome::Plain }
     });
 }
 
@@ -54,12 +54,14 @@ async fn errors_at_any_request_change_no_answer() {
     let (reader, connection) = world.process_with_connection().await;
     read_everything(&reader).await.expect("reads");
     for first in 0..connection.counts().total() {
-        for (count, fate) in
-            [(8, Fate::THROTTLED), (8, Fate::Fails(FailKind::BeforeGeneric)), (1, Fate::Lost)]
-        {
-            fail_from(&connection, first, count, fate);
+        for (count, fault) in [
+            (8, RequestOutcome::THROTTLED),
+            (8, RequestOutcome::Fails(FailKind::BeforeGeneric)),
+            (1, RequestOutcome::Lost),
+        ] {
+            fail_from(&connection, first, count, fault);
             let outcome = read_everything(&reader).await;
-            assert!(outcome.is_ok(), "{fate:?} at request {first}: {outcome:?}");
+            assert!(outcome.is_ok(), "{fault:?} at request {first}: {outcome:?}");
         }
     }
 }
@@ -68,17 +70,17 @@ async fn errors_at_any_request_change_no_answer() {
 async fn outage_is_reported_after_half_a_minute_and_a_denial_at_once() {
     let world = World::new();
     let (store, connection) = world.process_with_connection().await;
-    for (fate, kind, seconds) in [
-        (Fate::THROTTLED, ErrorKind::Unavailable, 30..33),
-        (Fate::Lost, ErrorKind::Unavailable, 30..45),
-        (Fate::DENIED, ErrorKind::PermissionDenied, 0..1),
+    for (fault, kind, seconds) in [
+        (RequestOutcome::THROTTLED, ErrorKind::Unavailable, 30..33),
+        (RequestOutcome::Lost, ErrorKind::Unavailable, 30..45),
+        (RequestOutcome::DENIED, ErrorKind::PermissionDenied, 0..1),
     ] {
-        connection.on_request(move |_| fate);
+        connection.on_request(move |_| fault);
         // The first query starts with a listing, and the second with a read.
         for status in [store.status(), store.status().of(["job"])] {
             let (outcome, took) = world.clock.timed(status.read()).await;
             assert_eq!(outcome.expect_err("cannot read").kind(), kind);
-            assert!(seconds.contains(&took.as_secs()), "{fate:?}: {took:?}");
+            assert!(seconds.contains(&took.as_secs()), "{fault:?}: {took:?}");
         }
     }
 
@@ -101,7 +103,7 @@ async fn long_listing_tolerates_an_outage_once_and_never_ends_early_in_silence()
 
     // A listing stream from a user-supplied store can't be resumed.
     world.bucket.configure(|profile| profile.page_size = Some(100));
-    fail_from(&connection, 1, 1, Fate::THROTTLED);
+    fail_from(&connection, 1, 1, RequestOutcome::THROTTLED);
     store.listing("").names().try_collect::<Vec<_>>().await.expect_err("lacks two pages");
 }
 
@@ -137,7 +139,7 @@ async fn quorum_retries_only_until_a_majority_has_answered() {
     let (shaky, dead) = (sound.with_another_bucket(), sound.with_another_bucket());
     let stores = [sound.process().await, shaky.process().await, dead.process().await];
     let lock = Quorum::new(stores).expect("are three").lock("x");
-    fail_from(&shaky.bucket, 0, 2, Fate::THROTTLED);
+    fail_from(&shaky.bucket, 0, 2, RequestOutcome::THROTTLED);
     dead.bucket.set_line(Line::Down);
 
     lock.try_inspect().await.expect_err("has no majority");

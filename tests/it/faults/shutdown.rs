@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leaselock::{ErrorKind, ReleaseOutcome};
-use leaselock_test_support::bucket::{Bucket, Fate, Verb};
+use leaselock_test_support::bucket::{Bucket, RequestOutcome, Verb};
 use leaselock_test_support::clock::run_ready_tasks;
 use leaselock_test_support::record::record_in;
 use leaselock_test_support::world::World;
@@ -23,9 +23,9 @@ async fn creation_that_arrives_after_a_shutdown_is_refused() {
     let is_first_write = AtomicBool::new(true);
     world.bucket.on_request(move |request| {
         if request.verb == Verb::Put && is_first_write.swap(false, Ordering::Relaxed) {
-            Fate::Late(60 * SECOND)
+            RequestOutcome::Late(60 * SECOND)
         } else {
-            Fate::Plain
+            RequestOutcome::Plain
         }
     });
     let acquired = world.clock.timeout(SECOND, store.lock("x").acquire()).await;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::try_join_all;
 use leaselock::{Error, ErrorKind, Store};
-use leaselock_test_support::bucket::{Bucket, Fate, Verb};
+use leaselock_test_support::bucket::{Bucket, RequestOutcome, Verb};
 use leaselock_test_support::clock::eventually;
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::on_every_http_store;
@@ -151,8 +151,8 @@ impl SlowLink {
     fn lose_next_write(&self) {
         let writes = AtomicUsize::new(0);
         self.connection.on_request(move |request| match request.verb {
-            Verb::Put if writes.fetch_add(1, SeqCst) == 0 => Fate::Lost,
-            _ => Fate::Plain,
+            Verb::Put if writes.fetch_add(1, SeqCst) == 0 => RequestOutcome::Lost,
+            _ => RequestOutcome::Plain,
         });
     }
 }
@@ -192,7 +192,7 @@ async fn lost_write_is_repeated_after_a_time_that_fits_its_size() {
 async fn large_write_reports_a_failing_store_as_soon_as_a_small_one() {
     let world = World::new();
     let objects = world.process().await.objects();
-    world.bucket.on_request(|_| Fate::THROTTLED);
+    world.bucket.on_request(|_| RequestOutcome::THROTTLED);
 
     world.clock.within(61 * SECOND, objects.put_new("x", data(9))).await.expect_err("fails");
 }

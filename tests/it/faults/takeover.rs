@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leaselock::clock::Clock;
 use leaselock::{Lock, Store};
-use leaselock_test_support::bucket::{FailKind, Fate};
+use leaselock_test_support::bucket::{FailKind, RequestOutcome};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{HookedClock, run_ready_tasks};
 use leaselock_test_support::world::World;
@@ -239,11 +239,11 @@ async fn contender_times_a_lease_from_the_response_to_its_read() {
     let store = world.builder_on(&connection).without_hedging().open().await.expect("opens");
     let contender = store.lock("x").ttl(TTL).store_clock(false);
 
-    connection.on_request(|_| Fate::Late(3 * SECOND));
+    connection.on_request(|_| RequestOutcome::Late(3 * SECOND));
     let renewal = async {
         world.clock.pass(2 * SECOND).await;
         guard.renew().await.expect("renews");
-        connection.on_request(|_| Fate::Plain);
+        connection.on_request(|_| RequestOutcome::Plain);
         world.clock.elapsed()
     };
     let (was_held, renewed_at) = tokio::join!(is_held(&contender), renewal);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leaselock::{LockGuard, Store};
-use leaselock_test_support::bucket::{Fate, Verb};
+use leaselock_test_support::bucket::{RequestOutcome, Verb};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::timing::{ms, seconds};
 use leaselock_test_support::users::Users;
@@ -38,7 +38,9 @@ async fn plain_lock_works_where_nobody_may_list() {
     let world = World::new();
     let network = Network::new(&world);
     let users = Users::new(&world.clock);
-    network.on_request(|_, verb, _| if verb == Verb::List { Fate::DENIED } else { Fate::Plain });
+    network.on_request(|_, verb, _| {
+        if verb == Verb::List { RequestOutcome::DENIED } else { RequestOutcome::Plain }
+    });
     let held = network.process().await.lock("x").acquire().await.expect("acquires");
     users.start(1, network.process().await.lock("x"), seconds(60));
     users.hold(0, held, seconds(25)).await;
@@ -133,9 +135,11 @@ async fn rate_recovers_after_a_burst_of_503() {
     let users = Users::new(&world.clock).allowing_errors();
     users.start(0, network.process().await.lock("x"), ms(1));
     let before = users.turns_in(seconds(5)).await.len();
-    network.on_request(|_, verb, _| if verb == Verb::Put { Fate::THROTTLED } else { Fate::Plain });
+    network.on_request(|_, verb, _| {
+        if verb == Verb::Put { RequestOutcome::THROTTLED } else { RequestOutcome::Plain }
+    });
     assert!(before > 30 && users.turns_in(ms(1500)).await.len() <= 1);
-    network.on_request(|_, _, _| Fate::Plain);
+    network.on_request(|_, _, _| RequestOutcome::Plain);
     world.clock.pass(seconds(5)).await;
     let after = users.turns_in(seconds(5)).await.len();
     assert!(after >= before * 9 / 10, "{before} turns in 5 s before, {after} later");
@@ -149,8 +153,8 @@ async fn acquisition_that_was_given_up_sets_no_waiter_hint() {
     let network = Network::new(&world);
     let (lost, losses) = std::sync::mpsc::sync_channel(3);
     network.on_request(move |process, verb, object| match (process, verb, object) {
-        (0, Verb::Put, Object::Record) if lost.try_send(()).is_ok() => Fate::Lost,
-        _ => Fate::Plain,
+        (0, Verb::Put, Object::Record) if lost.try_send(()).is_ok() => RequestOutcome::Lost,
+        _ => RequestOutcome::Plain,
     });
     let lock = network.builder().without_hedging().open().await.expect("opens").lock("x");
     assert!(world.clock.timeout(seconds(12), lock.acquire()).await.is_none());
@@ -186,8 +190,8 @@ async fn waiter_gets_in_between_fair_tasks_of_one_process() {
         }
         assert!(users.turns_in(seconds(3)).await.len() > 10);
         network.on_request(move |_, verb, object| match (verb, object) {
-            (Verb::Put, Object::Ticket) if std::mem::take(&mut lost) > 0 => Fate::Lost,
-            _ => Fate::Plain,
+            (Verb::Put, Object::Ticket) if std::mem::take(&mut lost) > 0 => RequestOutcome::Lost,
+            _ => RequestOutcome::Plain,
         });
         let waiter = network.process().await.lock("x");
         let guard = world.clock.within(seconds(20), waiter.acquire()).await.expect("acquires");
@@ -206,25 +210,25 @@ async fn waiter_whose_ticket_failed_to_open_queues_later() {
     }
     world.clock.pass(seconds(3)).await;
     network.on_request(|process, verb, object| match (process, verb, object) {
-        (3, Verb::Put, Object::Ticket) => Fate::THROTTLED,
-        _ => Fate::Plain,
+        (3, Verb::Put, Object::Ticket) => RequestOutcome::THROTTLED,
+        _ => RequestOutcome::Plain,
     });
     users.start(3, network.process().await.lock("x").fair(), ms(20));
     assert!(!users.turns_in(seconds(20)).await.contains(&3));
-    network.on_request(|_, _, _| Fate::Plain);
+    network.on_request(|_, _, _| RequestOutcome::Plain);
     assert!(users.turns_in(seconds(30)).await.contains(&3), "no turn");
 }
 
-/// Returns how long a lone process takes for 20 turns when its listings suffer the fate `listings`.
+/// Returns how long a lone process takes for 20 turns if each listing's outcome is `listings`.
 /// It drops each guard immediately.
-async fn lone_turns(listings: Fate) -> Duration {
+async fn lone_turns(listings: RequestOutcome) -> Duration {
     let world = World::new();
     let network = Network::new(&world);
     let lock = network.process().await.lock("x").fair();
     let (listed, has_listed) = std::sync::mpsc::channel();
     network.on_request(move |_, verb, _| match verb {
-        Verb::List => listed.send(()).map_or(Fate::Plain, |()| listings),
-        _ => Fate::Plain,
+        Verb::List => listed.send(()).map_or(RequestOutcome::Plain, |()| listings),
+        _ => RequestOutcome::Plain,
     });
     for turn in 0..20 {
         let attempt = lock.try_acquire().await;
@@ -236,13 +240,14 @@ async fn lone_turns(listings: Fate) -> Duration {
 
 #[tokio::test(start_paused = true)]
 async fn call_stays_behind_a_release_that_awaits_its_listing() {
-    for fate in [Fate::Late(ms(90)), Fate::Lost] {
-        lone_turns(fate).await;
+    for fault in [RequestOutcome::Late(ms(90)), RequestOutcome::Lost] {
+        lone_turns(fault).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn failed_listing_delays_no_release() {
-    let (failed, plain) = (lone_turns(Fate::THROTTLED).await, lone_turns(Fate::Plain).await);
+    let (failed, plain) =
+        (lone_turns(RequestOutcome::THROTTLED).await, lone_turns(RequestOutcome::Plain).await);
     assert!(failed <= plain, "{failed:?} instead of {plain:?}");
 }

@@ -11,7 +11,7 @@ use futures::TryStreamExt;
 use leaselock::clock::{BootTime, Clock};
 use leaselock::prune::PruneOptions;
 use leaselock::{Error, ErrorKind, Store};
-use leaselock_test_support::bucket::{Fate, Verb};
+use leaselock_test_support::bucket::{RequestOutcome, Verb};
 use leaselock_test_support::world::World;
 use object_store::ObjectStore;
 use object_store::path::Path;
@@ -50,9 +50,9 @@ impl StrictStore {
                 let is_early = last.is_some_and(|last| clock.now().boot.since(last) < SECOND);
                 if is_early && matches!(request.verb, Verb::Put | Verb::Delete) {
                     *throttled.lock().expect("no panic") += 1;
-                    return Fate::THROTTLED;
+                    return RequestOutcome::THROTTLED;
                 }
-                Fate::Plain
+                RequestOutcome::Plain
             }
         });
         Self { world, throttled }
@@ -164,7 +164,7 @@ async fn races_whose_deletes_never_get_through_pass_no_store_for_pruning() {
     strict.world.bucket.on_request(move |request| {
         let is_conditional_delete = request.verb == Verb::Delete && request.is_conditional;
         let is_in_a_race = is_conditional_delete && deletes.fetch_add(1, Ordering::Relaxed) >= 2;
-        if is_in_a_race { Fate::THROTTLED } else { Fate::Plain }
+        if is_in_a_race { RequestOutcome::THROTTLED } else { RequestOutcome::Plain }
     });
 
     let error = store.prune("", &PruneOptions::new()).await.expect_err("fails");
@@ -192,7 +192,7 @@ async fn call_that_must_not_wait_gives_up_on_lasting_throttling() {
     let strict = StrictStore::new();
     let store = strict.process().await;
     store.lock("x").inspect().await.expect("reads");
-    strict.world.bucket.on_request(|_| Fate::THROTTLED);
+    strict.world.bucket.on_request(|_| RequestOutcome::THROTTLED);
     let began = strict.world.clock.now().boot;
 
     let error = store.lock("x").try_acquire().await.expect_err("fails");

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use leaselock::{Break, Error, ErrorKind, Store};
-use leaselock_test_support::bucket::{Fate, Verb};
+use leaselock_test_support::bucket::{RequestOutcome, Verb};
 use leaselock_test_support::clock::VirtualClock;
 use leaselock_test_support::world::World;
 use proto::record::MAX_WRITE_IDS;
@@ -96,8 +96,8 @@ async fn claim_is_not_retried_after_its_lease_is_lost() {
     let guard = store.lock("writers").acquire().await.expect("acquires");
     let fence = guard.fence(&store.objects());
     connection.on_request(|request| match request.verb {
-        Verb::Put if request.key.as_ref() == "state" => Fate::Late(SECOND),
-        _ => Fate::Plain,
+        Verb::Put if request.key.as_ref() == "state" => RequestOutcome::Late(SECOND),
+        _ => RequestOutcome::Plain,
     });
 
     let interfere = async {

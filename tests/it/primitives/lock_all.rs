@@ -14,7 +14,7 @@ use leaselock::inspect::{EndReason, LockState};
 use leaselock::{
     Break, ErrorKind, LeasePhase, LockOptions, LossReason, MultiLockGuard, ReleaseOutcome, Store,
 };
-use leaselock_test_support::bucket::{Bucket, FailKind, Fate, Verb};
+use leaselock_test_support::bucket::{Bucket, FailKind, RequestOutcome, Verb};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually};
 use leaselock_test_support::exclusion::ExclusionChecker;
@@ -284,8 +284,8 @@ async fn denied_lock_fails_the_call_although_an_earlier_one_is_busy() {
     let _held = store.lock("b").acquire().await.expect("acquires");
     let all = world.process().await.lock_all(["a", "b", "c", "d"]);
     world.bucket.on_request(|request| match (request.verb, request.key.as_ref()) {
-        (Verb::Put, "c.lock") => Fate::DENIED,
-        _ => Fate::Plain,
+        (Verb::Put, "c.lock") => RequestOutcome::DENIED,
+        _ => RequestOutcome::Plain,
     });
 
     let error = world.clock.passing(all.acquire_timeout(LONG)).await.expect_err("is denied");
@@ -303,7 +303,7 @@ async fn outage_of_one_lock_is_tolerated_until_the_timeout_and_no_longer() {
         let (clock, began) = (world.clock.clone(), world.clock.now());
         world.bucket.on_request(move |request| {
             let is_lost = request.key.as_ref() == "c.lock" && clock.now().since(began) < outage;
-            if is_lost { Fate::Lost } else { Fate::Plain }
+            if is_lost { RequestOutcome::Lost } else { RequestOutcome::Plain }
         });
 
         let outcome = world.clock.passing(all.acquire_timeout(limit)).await;

@@ -12,7 +12,7 @@ use futures::FutureExt;
 use leaselock::prune::{KeptReason, PruneOptions, PruneProgress, PruneReport, PrunedKind};
 use leaselock::testing::FakeStore;
 use leaselock::{Error, ErrorKind, FencingToken, LockGuard, Payload, Store};
-use leaselock_test_support::bucket::{Fate, Verb};
+use leaselock_test_support::bucket::{RequestOutcome, Verb};
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::world::World;
 use object_store::memory::InMemory;
@@ -269,8 +269,8 @@ async fn late_copies_of_creations_do_not_make_a_sound_store_unfit() {
     world.bucket = world.bucket.connect();
     // Delay puts, so that in a race the delete arrives before the update.
     world.bucket.on_request(|request| match request.verb {
-        Verb::Put => Fate::Late(Duration::ZERO),
-        _ => Fate::Plain,
+        Verb::Put => RequestOutcome::Late(Duration::ZERO),
+        _ => RequestOutcome::Plain,
     });
     // Deliver a duplicate of each create right after its object's conditional delete.
     let (copies, creations) = (world.bucket.connect(), Mutex::new(BTreeMap::new()));
@@ -412,8 +412,8 @@ async fn run_goes_on_after_records_that_it_may_not_delete() {
     use_lock(&store, "old").await;
     let world = crash_and_wait(&world, DAY);
     world.bucket.on_request(|request| match request.verb {
-        Verb::Delete if request.key.as_ref().starts_with("held/") => Fate::DENIED,
-        _ => Fate::Plain,
+        Verb::Delete if request.key.as_ref().starts_with("held/") => RequestOutcome::DENIED,
+        _ => RequestOutcome::Plain,
     });
 
     let error = new_process(&world).await.prune("", &options()).await.expect_err("is denied");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::join_all;
 use leaselock::{ErrorKind, ReleaseOutcome, Store};
-use leaselock_test_support::bucket::{Bucket, FailKind, Fate, Limits};
+use leaselock_test_support::bucket::{Bucket, FailKind, Limits, RequestOutcome};
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::world::World;
 use object_store::{ObjectStoreExt, PutMode};
@@ -196,9 +196,9 @@ async fn failure_without_a_proof_does_not_count_against_a_repaired_store() {
     let broken = Bucket::new(world.bucket.as_store());
     broken.on_request(|request| match request.options.mode {
         PutMode::Update(_) if request.key.as_ref().contains("/check-") => {
-            Fate::Fails(FailKind::BeforeNotSupported)
+            RequestOutcome::Fails(FailKind::BeforeNotSupported)
         }
-        _ => Fate::Plain,
+        _ => RequestOutcome::Plain,
     });
     let store = checking_process_on(&world, &broken).await;
     let refused = timed(&world, store.lock("x").acquire()).await.result;

@@ -10,7 +10,7 @@ use leaselock::internals::key::key_of;
 use leaselock::once::Outcome;
 use leaselock::quorum::Quorum;
 use leaselock::{Error, ErrorKind, Lock, Store, escape};
-use leaselock_test_support::bucket::{Bucket, Cloud, Fate};
+use leaselock_test_support::bucket::{Bucket, Cloud, RequestOutcome};
 use leaselock_test_support::clock::eventually_async;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
@@ -45,7 +45,7 @@ fn note_keys(bucket: &Bucket) -> Arc<Mutex<Vec<String>>> {
     let noted = Arc::clone(&keys);
     bucket.on_request(move |request| {
         noted.lock().expect("is not poisoned").push(request.key.to_string());
-        Fate::Plain
+        RequestOutcome::Plain
     });
     keys
 }

@@ -12,7 +12,7 @@ use futures::stream::BoxStream;
 use leaselock::prune::PruneOptions;
 use leaselock::testing::FakeStore;
 use leaselock::{ErrorKind, Store};
-use leaselock_test_support::bucket::{Bucket, FailKind, Fate, Request, Verb};
+use leaselock_test_support::bucket::{Bucket, FailKind, Request, RequestOutcome, Verb};
 use leaselock_test_support::clock::{HookedClock, ManualClock, VirtualClock};
 use leaselock_test_support::on_every_http_store;
 use leaselock_test_support::test_store::TestStore;
@@ -97,7 +97,9 @@ async fn wrapper_that_breaks_polls_is_refused_despite_a_pass() {
     let world = checked_world().await;
     let wrapper = Bucket::new(world.bucket.as_store());
     let is_poll = |request: &Request| request.verb == Verb::Get && request.is_conditional;
-    wrapper.on_request(move |request| if is_poll(request) { Fate::DENIED } else { Fate::Plain });
+    wrapper.on_request(move |request| {
+        if is_poll(request) { RequestOutcome::DENIED } else { RequestOutcome::Plain }
+    });
 
     assert_unfit(commit(&process(&world, wrapper.as_store()).await).await);
 
@@ -206,10 +208,10 @@ async fn lucky_check_that_was_under_way_does_not_overwrite_a_proof() {
     let (sender, mut writes_of_the_pass) = tokio::sync::mpsc::unbounded_channel();
     slow.on_request(move |request| {
         if request.verb != Verb::Put || !is_for_saved_result(request) {
-            return Fate::Plain;
+            return RequestOutcome::Plain;
         }
         sender.send(()).expect("the test listens");
-        Fate::Late(Duration::from_secs(1))
+        RequestOutcome::Late(Duration::from_secs(1))
     });
     let racy = Bucket::new(world.bucket.as_store());
     set_racy(&racy, true);
@@ -251,8 +253,8 @@ async fn failure_without_a_proof_withdraws_the_pass_but_an_outage_does_not() {
         let world = checked_world().await;
         let wrapper = Bucket::new(world.bucket.as_store());
         wrapper.on_request(move |request| match request.options.mode {
-            PutMode::Update(_) if !is_for_saved_result(request) => Fate::Fails(fault),
-            _ => Fate::Plain,
+            PutMode::Update(_) if !is_for_saved_result(request) => RequestOutcome::Fails(fault),
+            _ => RequestOutcome::Plain,
         });
 
         let diagnosis = process(&world, wrapper.as_store()).await.diagnose().await;
@@ -265,17 +267,26 @@ async fn failure_without_a_proof_withdraws_the_pass_but_an_outage_does_not() {
 
 #[tokio::test(start_paused = true)]
 async fn client_whose_pass_cannot_be_read_or_saved_runs_the_whole_check() {
-    let faults = [Fate::DENIED, Fate::THROTTLED, Fate::Fails(FailKind::BeforeGeneric), Fate::Lost];
+    let faults = [
+        RequestOutcome::DENIED,
+        RequestOutcome::THROTTLED,
+        RequestOutcome::Fails(FailKind::BeforeGeneric),
+        RequestOutcome::Lost,
+    ];
     for (verb, fault) in [Verb::Get, Verb::Put].into_iter().flat_map(|it| faults.map(|f| (it, f))) {
         let world = World::new();
         world.bucket.on_request(move |request| {
-            if request.verb == verb && is_for_saved_result(request) { fault } else { Fate::Plain }
+            if request.verb == verb && is_for_saved_result(request) {
+                fault
+            } else {
+                RequestOutcome::Plain
+            }
         });
 
         for _ in 0..2 {
             let (has_raced, took) = world.clock.timed(has_to_race(&world)).await;
             assert!(has_raced, "{verb:?} {fault:?}");
-            let limit = if fault == Fate::Lost { MINUTE / 4 } else { Duration::ZERO };
+            let limit = if fault == RequestOutcome::Lost { MINUTE / 4 } else { Duration::ZERO };
             assert!(took <= limit, "{verb:?} {fault:?}: {took:?}");
         }
     }
@@ -324,11 +335,17 @@ async fn removal_of_leftovers_and_pruning_spare_the_pass() {
 /// Nothing advances the manual clock, so any delay in the library would last forever.
 #[tokio::test(start_paused = true)]
 async fn test_of_a_user_on_a_manual_clock_does_not_wait() {
-    for fault in [Fate::Plain, Fate::THROTTLED, Fate::Fails(FailKind::BeforeGeneric)] {
+    for fault in [
+        RequestOutcome::Plain,
+        RequestOutcome::THROTTLED,
+        RequestOutcome::Fails(FailKind::BeforeGeneric),
+    ] {
         for is_racy in [false, true] {
             let client = Bucket::in_memory();
             set_racy(&client, is_racy);
-            client.on_request(move |it| if is_for_saved_result(it) { fault } else { Fate::Plain });
+            client.on_request(
+                move |it| if is_for_saved_result(it) { fault } else { RequestOutcome::Plain },
+            );
             let builder = ManualClock::new().process(client.as_store()).check_preconditions(true);
             let store = builder.open().await.expect("opens");
 

@@ -10,7 +10,7 @@ use leaselock::diagnosis::Diagnosis;
 use leaselock::once::Start;
 use leaselock::prune::PruneOptions;
 use leaselock::{Break, ErrorKind, ReleaseOutcome, Store};
-use leaselock_test_support::bucket::{Bucket, FailKind, Fate, Request, Verb};
+use leaselock_test_support::bucket::{Bucket, FailKind, Request, RequestOutcome, Verb};
 use leaselock_test_support::world::World;
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutMode};
@@ -86,9 +86,9 @@ fn delay_first(line: &Bucket, is_meant: fn(&Request) -> bool) -> Arc<AtomicBool>
     let flag = Arc::clone(&is_sent);
     line.on_request(move |request| {
         if is_meant(request) && !flag.swap(true, Ordering::SeqCst) {
-            return Fate::Late(4 * SECOND);
+            return RequestOutcome::Late(4 * SECOND);
         }
-        Fate::Plain
+        RequestOutcome::Plain
     });
     is_sent
 }
@@ -143,7 +143,9 @@ async fn only_a_diagnosis_after_a_repair_that_passes_lifts_the_proof() {
     let unchecked = world.process().await.diagnose_after_repair().await;
     assert_eq!(unchecked.expect_err("can lift nothing").kind(), ErrorKind::InvalidOptions);
     let line = line(&world);
-    line.on_request(|it| if is_for_cache(it, Verb::Put) { Fate::DENIED } else { Fate::Plain });
+    line.on_request(|it| {
+        if is_for_cache(it, Verb::Put) { RequestOutcome::DENIED } else { RequestOutcome::Plain }
+    });
     assert_only_the_proof_fails(process_on(&world, &line).await.diagnose_after_repair().await);
     assert_refused(use_lock(&process(&world).await).await);
 
@@ -163,7 +165,9 @@ async fn diagnosis_after_a_repair_says_why_it_has_lifted_nothing() {
     }
     let world = new_world();
     let denying = line(&world);
-    denying.on_request(|it| if is_for_cache(it, Verb::Put) { Fate::DENIED } else { Fate::Plain });
+    denying.on_request(|it| {
+        if is_for_cache(it, Verb::Put) { RequestOutcome::DENIED } else { RequestOutcome::Plain }
+    });
 
     assert!(lifting(&world, &world.bucket).await.contains("no proof was found"));
     prove_unfit(&world).await;
@@ -235,9 +239,9 @@ async fn failure_of_another_kind_does_not_remove_a_proof() {
     let line = line(&world);
     line.on_request(|request| match request.options.mode {
         PutMode::Update(_) if !is_for_cache(request, Verb::Put) => {
-            Fate::Fails(FailKind::BeforeNotSupported)
+            RequestOutcome::Fails(FailKind::BeforeNotSupported)
         }
-        _ => Fate::Plain,
+        _ => RequestOutcome::Plain,
     });
 
     let diagnosis = process_on(&world, &line).await.diagnose_after_repair().await;
@@ -251,7 +255,9 @@ async fn pass_does_not_count_while_the_cache_cannot_be_read() {
     let world = new_world();
     prove_unfit(&world).await;
     let line = line(&world);
-    line.on_request(|it| if is_for_cache(it, Verb::Get) { Fate::THROTTLED } else { Fate::Plain });
+    line.on_request(|it| {
+        if is_for_cache(it, Verb::Get) { RequestOutcome::THROTTLED } else { RequestOutcome::Plain }
+    });
     let store = process_on(&world, &line).await;
 
     let error = store.lock("x").try_acquire().await.expect_err("gets no lock");
@@ -265,7 +271,9 @@ async fn proof_that_cannot_be_saved_still_stops_its_own_process() {
     let world = new_world();
     use_lock(&process(&world).await).await.expect("passes by luck");
     let line = faulty_line(&world);
-    line.on_request(|it| if is_for_cache(it, Verb::Put) { Fate::DENIED } else { Fate::Plain });
+    line.on_request(|it| {
+        if is_for_cache(it, Verb::Put) { RequestOutcome::DENIED } else { RequestOutcome::Plain }
+    });
     // The second store is a user-supplied `ObjectStore`, which no saved proof rejects.
     let own = world.builder_on(&line).check_preconditions(true).open().await.expect("opens");
 

@@ -11,7 +11,7 @@ use leaselock::clock::{Clock, SystemClock};
 use leaselock::inspect::LockState;
 use leaselock::{ErrorKind, Lock, ReleaseOutcome, Store, StoreBuilder, TaskRuntime};
 use leaselock_check::{Check, Depth};
-use leaselock_test_support::bucket::{Bucket, Fate, Verb};
+use leaselock_test_support::bucket::{Bucket, RequestOutcome, Verb};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use object_store::memory::InMemory;
@@ -304,7 +304,11 @@ async fn one_denied_read_of_waiters_does_not_fail_the_store() {
     let denied = Arc::clone(&has_denied);
     bucket.on_request(move |request| {
         let is_poll = request.verb == Verb::Get && request.is_conditional;
-        if is_poll && !denied.swap(true, Ordering::SeqCst) { Fate::DENIED } else { Fate::Plain }
+        if is_poll && !denied.swap(true, Ordering::SeqCst) {
+            RequestOutcome::DENIED
+        } else {
+            RequestOutcome::Plain
+        }
     });
     let store = clock.process(bucket.as_store()).check_preconditions(true);
     let store = store.open().await.expect("opens");

@@ -52,7 +52,7 @@ pub const SHORT_TTL: Duration = Duration::from_secs(10);
 pub const SHORT_TTL_ARG: &str = "10s";
 
 /// A TTL that is below the default, but long enough that a stall doesn't make any request time out.
-pub const PATIENT_TTL: Duration = Duration::from_secs(24);
+pub const STALL_PROOF_TTL: Duration = Duration::from_secs(24);
 
 /// Short for [`Duration::from_millis`].
 pub const fn ms(count: u64) -> Duration {
@@ -72,7 +72,7 @@ mod tests {
     fn stall_fits_into_each_limit() {
         assert!(BEYOND_STALL > STALL);
         assert!(SHORT_TTL.mul_f64(0.68 - 0.37) > STALL);
-        assert!(PATIENT_TTL / 6 > STALL);
+        assert!(STALL_PROOF_TTL / 6 > STALL);
     }
 
     #[test]

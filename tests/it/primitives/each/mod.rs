@@ -20,7 +20,7 @@ use leaselock::each::{BatchInfo, Each, Report};
 use leaselock::inspect::LockState;
 use leaselock::once::Forget;
 use leaselock::{Error, ErrorKind};
-use leaselock_test_support::bucket::{Bucket, Fate, Line};
+use leaselock_test_support::bucket::{Bucket, Line, RequestOutcome};
 use leaselock_test_support::world::World;
 use object_store::ObjectStoreExt;
 use tokio::sync::Notify;
@@ -503,7 +503,7 @@ async fn survey_of_a_killed_worker_is_made_again() {
         if request.key.as_ref() == "job/f0030.lock" {
             connection.set_line(Line::Down);
         }
-        Fate::Plain
+        RequestOutcome::Plain
     });
     let mut batch = first.store.each("job").start(&items).expect("is valid");
     let killed = batch.next().await.expect_err("is cut off");

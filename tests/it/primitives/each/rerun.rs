@@ -61,7 +61,7 @@ impl Fleet {
         let process = self.process().await;
         process.connection.on_request(|request| {
             assert!(matches!(request.verb, Verb::Get | Verb::List), "{request:?}");
-            Fate::Plain
+            RequestOutcome::Plain
         });
         let items = Items::new(items).expect("are valid");
         let pending = self.run(process.store.each("job").pending(&items)).await.expect("reads");
@@ -179,10 +179,10 @@ async fn worker_tries_each_item_if_a_read_in_place_of_the_listing_is_denied() {
     process.connection.on_request(move |request| {
         let mut has_denied = flag.lock().unwrap();
         if *has_denied || request.key != key_of("f1495") {
-            return Fate::Plain;
+            return RequestOutcome::Plain;
         }
         *has_denied = true;
-        Fate::DENIED
+        RequestOutcome::DENIED
     });
 
     fleet.take_attempts();
@@ -255,8 +255,8 @@ async fn dry_run_reads_each_item_if_it_may_not_list() {
     let fleet = Fleet::with_history(&items[..60]).await;
     let process = fleet.process().await;
     process.connection.on_request(|request| match request.verb {
-        Verb::List => Fate::DENIED,
-        _ => Fate::Plain,
+        Verb::List => RequestOutcome::DENIED,
+        _ => RequestOutcome::Plain,
     });
 
     fleet.take_requests();
@@ -382,7 +382,7 @@ async fn given_up_item_costs_one_read_and_no_write() {
         if request.verb != Verb::Get || request.key.as_ref().starts_with("job/f") {
             log.lock().unwrap().push((request.verb, request.key.clone()));
         }
-        Fate::Plain
+        RequestOutcome::Plain
     });
     let each = options(process.store.each("job"));
     let report = fleet.worker(&process, each, &items, |_| End::Fails).await.expect("survives");

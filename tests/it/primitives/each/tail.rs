@@ -22,7 +22,7 @@ impl Fleet {
             if request.key.as_ref() == "job" || request.key.as_ref().starts_with("job/f") {
                 log.lock().expect("is not poisoned").push(request.verb);
             }
-            Fate::Plain
+            RequestOutcome::Plain
         });
         (process, requests)
     }

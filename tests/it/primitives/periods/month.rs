@@ -14,7 +14,7 @@ use leaselock::ErrorKind;
 use leaselock::clock::Clock;
 use leaselock::once::Start;
 use leaselock::schedule::{Period, Schedule};
-use leaselock_test_support::bucket::{Fate, Line};
+use leaselock_test_support::bucket::{Line, RequestOutcome};
 use leaselock_test_support::world::World;
 use proto::types::rng::{Randomness, SeededRandomness};
 
@@ -235,10 +235,10 @@ impl Scene {
         let scene = Arc::clone(self);
         process.connection.on_request(move |_| {
             if !scene.rng.bits().is_multiple_of(100) {
-                return Fate::Plain;
+                return RequestOutcome::Plain;
             }
             on_refusal(&mut scene.seen.lock().expect("no panic"));
-            Fate::THROTTLED
+            RequestOutcome::THROTTLED
         });
         process
     }

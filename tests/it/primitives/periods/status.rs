@@ -8,7 +8,7 @@ use leaselock::ErrorKind;
 use leaselock::once::{Forget, Once, Run, Start};
 use leaselock::schedule::Schedule;
 use leaselock::status::{Health, JobStatus, Overview, PeriodOutcome, StatusQuery};
-use leaselock_test_support::bucket::{Fate, Line, Verb};
+use leaselock_test_support::bucket::{Line, RequestOutcome, Verb};
 use leaselock_test_support::clock::HookedClock;
 use leaselock_test_support::world::World;
 use object_store::ObjectStoreExt;
@@ -394,8 +394,8 @@ async fn job_runs_although_its_marker_is_refused_and_the_next_call_writes_it() {
     let world = world_at("2026-10-01T00:00:05Z");
     let process = new_process(&world).await;
     process.connection.on_request(|request| match request.key.as_ref() {
-        "=jobs/job.lock" => Fate::DENIED,
-        _ => Fate::Plain,
+        "=jobs/job.lock" => RequestOutcome::DENIED,
+        _ => RequestOutcome::Plain,
     });
     succeed(&process.job("@hourly")).await;
     assert!(overview(&world).await.jobs.is_empty());
@@ -434,7 +434,7 @@ async fn only_jobs_are_read_and_one_bad_record_hides_none() {
             "{request:?}"
         );
         read.lock().expect("no panic").push(request.key.to_string());
-        Fate::Plain
+        RequestOutcome::Plain
     });
     let names_of = async |names: &[&str]| {
         let overview = observer.store.status().of(names.to_vec()).read().await.expect("reads");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::{FutureExt, TryStreamExt};
 use leaselock::Store;
 use leaselock::clock::Clock;
-use leaselock_test_support::bucket::{Bucket, Fate, Line, Verb};
+use leaselock_test_support::bucket::{Bucket, Line, RequestOutcome, Verb};
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::world::World;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
@@ -26,7 +26,7 @@ fn connect(server: &Bucket) -> Bucket {
     bucket.on_request(|request| {
         let is_plain_delete = request.verb == Verb::Delete && !request.is_conditional;
         assert!(!is_plain_delete, "{} was deleted without a condition", request.key);
-        Fate::Plain
+        RequestOutcome::Plain
     });
     bucket
 }

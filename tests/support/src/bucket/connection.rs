@@ -8,7 +8,7 @@ use leaselock::clock::{Clock, SystemClock};
 use object_store::Result;
 use tokio::sync::watch;
 
-use super::request::{Counts, FailKind, Fate, Request, Verb};
+use super::request::{Counts, FailKind, Request, RequestOutcome, Verb};
 use super::server::Server;
 
 /// The state of a connection.
@@ -42,7 +42,7 @@ pub(super) struct State {
     /// none.
     pub(super) clock: Option<Arc<dyn Clock>>,
     pub(super) one_way_delay: Hook<Duration>,
-    pub(super) on_request: Hook<Fate>,
+    pub(super) on_request: Hook<RequestOutcome>,
     pub(super) on_applied: Hook<()>,
     pub(super) authorizer: Option<Authorizer>,
     /// Injected failures by request kind: how many more requests should fail, and in what way.
@@ -77,8 +77,8 @@ impl Connection {
         self.gates.borrow().line != Line::Down
     }
 
-    /// Counts the request and carries out its [`Fate`]. Calls `serve` for each copy that reaches
-    /// the server.
+    /// Counts the request and carries out its [`RequestOutcome`]. Calls `serve` for each copy that
+    /// reaches the server.
     pub(super) async fn send<T, F>(
         self: &Arc<Self>,
         request: Request,
@@ -92,23 +92,23 @@ impl Connection {
             Arc::clone(self).deliver(request.clone(), lateness, serve(Arc::clone(&self.server)))
         };
         let answer = match self.decide(&request) {
-            Fate::Plain => deliver(Duration::ZERO).await,
-            Fate::Fails(kind) if kind.is_applied() => {
+            RequestOutcome::Plain => deliver(Duration::ZERO).await,
+            RequestOutcome::Fails(kind) if kind.is_applied() => {
                 let _ = deliver(Duration::ZERO).await;
                 Err(kind.error(&request))
             }
-            Fate::Fails(kind) => {
+            RequestOutcome::Fails(kind) => {
                 self.travel(&request, Duration::ZERO).await;
                 self.travel(&request, Duration::ZERO).await;
                 return Err(kind.error(&request));
             }
-            Fate::Lost => std::future::pending().await,
-            Fate::Unanswered => {
+            RequestOutcome::Lost => std::future::pending().await,
+            RequestOutcome::Unanswered => {
                 tokio::spawn(deliver(Duration::ZERO));
                 std::future::pending().await
             }
-            Fate::Late(by) => tokio::spawn(deliver(by)).await.expect("no hook panics"),
-            Fate::Doubled(apart) => {
+            RequestOutcome::Late(by) => tokio::spawn(deliver(by)).await.expect("no hook panics"),
+            RequestOutcome::Doubled(apart) => {
                 tokio::spawn(deliver(apart));
                 tokio::spawn(deliver(Duration::ZERO)).await.expect("no hook panics")
             }
@@ -119,21 +119,21 @@ impl Connection {
         answer
     }
 
-    /// Chooses the request's fate. An injected failure overrides the hook's choice, but the hook
+    /// Chooses the request's outcome. An injected failure overrides the hook's choice, but the hook
     /// still sees every request. We call the hook without holding our mutex, so that it can inject
     /// failures for later requests.
-    fn decide(&self, request: &Request) -> Fate {
+    fn decide(&self, request: &Request) -> RequestOutcome {
         let mut state = self.state();
         state.counts.add(request);
         let mut ordered = None;
         if let Some((left @ 1.., kind)) = state.failures.get_mut(&request.verb) {
             *left -= 1;
-            ordered = Some(Fate::Fails(*kind));
+            ordered = Some(RequestOutcome::Fails(*kind));
         }
         let hook = state.on_request.clone();
         drop(state);
 
-        let chosen = hook.map_or(Fate::Plain, |hook| hook(request));
+        let chosen = hook.map_or(RequestOutcome::Plain, |hook| hook(request));
         ordered.unwrap_or(chosen)
     }
 

@@ -189,13 +189,13 @@ mod tests {
 
     #[test]
     fn refused_write_counts_unless_only_applied_ones_do() {
-        for (counted, has_room) in [(Counted::Applied, true), (Counted::Served, false)] {
+        for (counted, has_capacity) in [(Counted::Applied, true), (Counted::Served, false)] {
             let (limits, mut limiter) = (Limits { counted, ..Limits::GCS }, Limiter::default());
             for _ in 0..2 {
                 assert!(limiter.admit_write(&limits, "a", at(0)));
             }
             limiter.on_unchanged(&limits, "a");
-            assert_eq!(limiter.admit_write(&limits, "a", at(0)), has_room);
+            assert_eq!(limiter.admit_write(&limits, "a", at(0)), has_capacity);
             assert!(!limiter.admit_write(&limits, "a", at(0)));
         }
     }

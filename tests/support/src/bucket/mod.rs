@@ -5,8 +5,8 @@
 //! - The server keeps the objects in an underlying store, and timestamps them with its own clock.
 //!   Its [`Profile`] describes how it differs from an ideal store, for example in its [`Limits`].
 //!   Each [`Cloud`] has a profile.
-//! - Each connection has its own latency, request counts and faults. A hook chooses the [`Fate`] of
-//!   each request, and there are shortcuts for injecting the common faults.
+//! - Each connection has its own latency, request counts and faults. A hook chooses the
+//!   [`RequestOutcome`] of each request, and there are shortcuts for injecting the common faults.
 //!
 //! `benches/` includes this directory as a module, and builds it against older commits of the
 //! library. This module must therefore use only the library's public API, and nothing else from
@@ -43,7 +43,7 @@ pub use self::connection::Line;
 pub use self::limits::{Counted, Limiter, Limits};
 pub use self::profile::{Dates, Keys, Profile};
 use self::request::STORE;
-pub use self::request::{Counts, FailKind, Fate, Request, Verb};
+pub use self::request::{Counts, FailKind, Request, RequestOutcome, Verb};
 use self::server::Server;
 
 /// A connection to a server.
@@ -202,8 +202,8 @@ impl Bucket {
         self.connection.state().counts = Counts::default();
     }
 
-    /// Calls `hook` to choose the fate of each request as it's sent.
-    pub fn on_request(&self, hook: impl Fn(&Request) -> Fate + Send + Sync + 'static) {
+    /// Calls `hook` to choose the outcome of each request as it's sent.
+    pub fn on_request(&self, hook: impl Fn(&Request) -> RequestOutcome + Send + Sync + 'static) {
         self.connection.state().on_request = Some(Arc::new(hook));
     }
 
@@ -213,7 +213,7 @@ impl Bucket {
             if request.verb == Verb::Put {
                 hook(&request.key, &request.options, &request.body);
             }
-            Fate::Plain
+            RequestOutcome::Plain
         });
     }
 

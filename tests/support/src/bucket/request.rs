@@ -1,4 +1,4 @@
-//! Requests as hooks see them, their possible fates, and request counts.
+//! Requests as hooks see them, their possible outcomes, and request counts.
 
 use std::io;
 use std::ops::Sub;
@@ -48,7 +48,7 @@ impl Request {
 /// `Unanswered`, `Late` and `Doubled` need a tokio runtime. They send the request from a separate
 /// task, so that it arrives even if its caller has been dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum RequestOutcome {
     /// The request is served, unless its caller is dropped while it's in transit.
     Plain,
     /// The caller gets an error.
@@ -63,7 +63,7 @@ pub enum Fate {
     Doubled(Duration),
 }
 
-impl Fate {
+impl RequestOutcome {
     /// The store responds with 503, and applies nothing.
     pub const THROTTLED: Self = Self::Fails(FailKind::BeforeThrottled);
     /// The store responds with 403, and applies nothing.

@@ -180,26 +180,26 @@ async fn each_connection_has_its_own_distance() {
 
 #[tokio::test]
 async fn fate_decides_how_often_a_write_arrives_after_its_caller_has_gone() {
-    for (fate, at_once, later) in [
-        (Fate::Lost, 0, 0),
-        (Fate::THROTTLED, 0, 0),
-        (Fate::Unanswered, 1, 1),
-        (Fate::Late(SECOND), 0, 1),
-        (Fate::Doubled(SECOND), 1, 2),
+    for (outcome, at_once, later) in [
+        (RequestOutcome::Lost, 0, 0),
+        (RequestOutcome::THROTTLED, 0, 0),
+        (RequestOutcome::Unanswered, 1, 1),
+        (RequestOutcome::Late(SECOND), 0, 1),
+        (RequestOutcome::Doubled(SECOND), 1, 2),
     ] {
         let (clock, store) = (ManualClock::new(), Bucket::in_memory());
         let (applied, arrivals) = std::sync::mpsc::channel();
         store.answer_after(&clock, Duration::ZERO);
-        store.on_request(move |_| fate);
+        store.on_request(move |_| outcome);
         store.on_applied(move |_| applied.send(()).expect("the test waits"));
 
         let answer = store.put(&Path::from("a"), "1".into()).now_or_never();
 
-        assert!(answer.is_none_or(|answer| answer.is_err()), "{fate:?}");
+        assert!(answer.is_none_or(|answer| answer.is_err()), "{outcome:?}");
         run_ready_tasks().await;
-        assert_eq!(arrivals.try_iter().count(), at_once, "{fate:?}");
+        assert_eq!(arrivals.try_iter().count(), at_once, "{outcome:?}");
         clock.pass(SECOND).await;
-        assert_eq!(arrivals.try_iter().count(), later - at_once, "{fate:?}");
+        assert_eq!(arrivals.try_iter().count(), later - at_once, "{outcome:?}");
     }
 }
 
