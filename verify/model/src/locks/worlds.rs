@@ -61,7 +61,7 @@ const SLOW_TWICE: Program = Program { acquisitions: 2, ..SLOW };
 const FAST_TWICE: Program = Program { acquisitions: 2, ..FAST };
 const SLOW_TRY: Program = Program { wait: Wait::Try, ..SLOW };
 const FAST_TRY: Program = Program { wait: Wait::Try, ..FAST };
-const IMPATIENT: Program = Program { wait: Wait::Until(BOOTED.plus(FINE_TICK)), ..FAST };
+const WITH_TIMEOUT: Program = Program { wait: Wait::Until(BOOTED.plus(FINE_TICK)), ..FAST };
 const TWO_TASKS: Program = Program { tasks: 2, ..SLOW_TWICE };
 const READER: Program = Program { mode: Mode::Shared, ..FAST };
 const SLOW_READER: Program = Program { mode: Mode::Shared, ..SLOW };
@@ -217,7 +217,7 @@ fn locks() -> Vec<Row> {
         (
             "a limited wait",
             Seen::AcquisitionUndone,
-            Config { processes: &[SLOW, IMPATIENT], ..quick },
+            Config { processes: &[SLOW, WITH_TIMEOUT], ..quick },
             Budget { ticks: 1, ..usual },
         ),
         ("a crash", Seen::Crashed, POLLING, crash),
@@ -393,7 +393,7 @@ fn queues() -> Vec<Row> {
     };
     let three = Config { processes: &[SLOW, FAST, FAST], ..waiting };
     let all_wait = Config { opening: &[Acquire(0), Acquire(1), Acquire(2)], ..three };
-    let impatient = Config { processes: &[SLOW, IMPATIENT], ..held };
+    let with_timeout = Config { processes: &[SLOW, WITH_TIMEOUT], ..held };
     let unheard = Config { processes: &[FAST, SLOW, FAST], opening: ADMITTED_UNHEARD, ..FAIR };
     let stamped = Config { store_clock: STORE_MARGIN, tick: ENDS_ALL, ..unheard };
     // The first process was admitted from the queue, so it lists the queue when it releases. The
@@ -476,7 +476,7 @@ fn queues() -> Vec<Row> {
         (
             "queue: a limited wait",
             Seen::GoneTicketAdmitted,
-            impatient,
+            with_timeout,
             budget!(ticks: 1, delays: 1, faults: 1),
         ),
         (
@@ -573,7 +573,7 @@ fn races() -> Vec<Row> {
         ..trying
     };
     let limited = Config {
-        processes: &[SLOW, IMPATIENT],
+        processes: &[SLOW, WITH_TIMEOUT],
         opening: SECOND_WAITS,
         // A read from before the deadline doesn't end the wait, so a second read may be needed.
         most_last_requests: Some(3),

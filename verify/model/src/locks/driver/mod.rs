@@ -56,7 +56,7 @@ const MOST_DRAWN: u64 = 60;
 #[derive(Clone, Copy, Hash)]
 pub(super) struct Circumstances {
     pub(super) at: Address,
-    pub(super) life: u8,
+    pub(super) restarts: u8,
     pub(super) tick: u8,
 }
 
@@ -85,7 +85,7 @@ struct Process<'a> {
 #[derive(Debug)]
 struct Counter {
     process: u8,
-    life: u8,
+    restarts: u8,
     drawn: AtomicU64,
     /// Whether to zero the lower half of each number. An acquisition's next id takes only that
     /// half, so its ids then repeat.
@@ -136,7 +136,7 @@ impl Driver<'_> {
         let (circumstances, now) = (self.circumstances, self.time_for_machine());
         let counter = Counter {
             process: circumstances.at.process,
-            life: circumstances.life,
+            restarts: circumstances.restarts,
             drawn: self.node.drawn.into(),
             repeats_ids: self.config.has(Mutant::IdKept),
             pauses: self.config.is_timed,
@@ -730,7 +730,7 @@ impl Randomness for Counter {
     fn bits(&self) -> u128 {
         // This fits in a byte: a machine draws fewer than 64 numbers, and a process restarts at
         // most three times.
-        let number = self.life << 6 | (self.drawn.fetch_add(1, Ordering::Relaxed) + 1) as u8;
+        let number = self.restarts << 6 | (self.drawn.fetch_add(1, Ordering::Relaxed) + 1) as u8;
         // Any number may become a ticket's id, so it must identify the process.
         let upper_half = AcquisitionId::ticket(self.process, number).bits();
         // An entry's id has its token mixed in, but no token in the model reaches these bits.

@@ -45,9 +45,9 @@ pub(crate) struct State {
 
 #[derive(Clone, Copy, Default, Hash)]
 pub(crate) struct ProcessState {
-    /// The number of acquisitions started so far. `life` counts the restarts.
+    /// The number of acquisitions started so far.
     pub(crate) acquisitions: u8,
-    pub(crate) life: u8,
+    pub(crate) restarts: u8,
     /// Whether a poll could reveal a change in the queue, even if the record is unchanged.
     pub(crate) has_news: bool,
     /// The number of requests for the lock's record since the wait ended, if the world counts them.

@@ -53,7 +53,7 @@ pub(crate) enum Operation {
 
 #[derive(Clone, Hash)]
 pub(crate) enum Stage {
-    /// The request has just been sent. Until the search chooses its fate, the only other thing that
+    /// The request has just been sent. Until the search chooses its step, the only other thing that
     /// can happen is the arrival of an orphaned write.
     Sent,
     /// The request is in flight. The `TimerFromSend` mutant stores the tick at which a read was

@@ -31,8 +31,8 @@ pub(crate) enum Action {
     Wake(Address),
     /// A process restarts, losing everything in its memory.
     Crash(u8),
-    /// The request at this index meets the given fate.
-    Request(Address, u8, Fate),
+    /// The request at this index takes the given step.
+    Request(Address, u8, RequestStep),
     Quorum(u8, QuorumAction),
     /// A watchdog frees the lease of its crashed holder.
     Expire,
@@ -62,7 +62,7 @@ pub(crate) enum Ending {
 
 /// What happens next to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum RequestStep {
     /// The request reaches the store, if it hasn't already, and the response arrives.
     Complete,
     Delay,

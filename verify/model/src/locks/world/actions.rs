@@ -18,7 +18,7 @@ use crate::locks::state::node::{Input, Node, Output};
 use crate::locks::state::past::Note;
 use crate::locks::state::store::{Body, Operation, Stage};
 use crate::locks::state::ticket::{BYSTANDERS, TicketStage};
-use crate::locks::terms::action::{Action, Ending, Fate};
+use crate::locks::terms::action::{Action, Ending, RequestStep};
 use crate::locks::terms::address::{AcquisitionId, Address, Key};
 use crate::locks::terms::milestone::Milestone;
 use crate::locks::terms::mutant::Mutant;
@@ -44,15 +44,17 @@ impl World {
         self.add_dead_tickets(&mut state);
         for action in self.config.opening {
             match *action {
-                refused @ Action::AcquireRefused(_) => {
-                    self.act_with_fates(&mut state, refused, &[Fate::Fail, Fate::Delay])
-                }
-                slow @ Action::ReleaseSlowly(_) => self.act_with_fates(&mut state, slow, &[]),
+                refused @ Action::AcquireRefused(_) => self.act_with_steps(
+                    &mut state,
+                    refused,
+                    &[RequestStep::Fail, RequestStep::Delay],
+                ),
+                slow @ Action::ReleaseSlowly(_) => self.act_with_steps(&mut state, slow, &[]),
                 outrun @ Action::RenewOutrun(_) => {
-                    let mut fates = vec![Fate::LoseRace; RACES_BEFORE_PRIORITY.into()];
-                    fates.push(Fate::Delay);
+                    let mut steps = vec![RequestStep::LoseRace; RACES_BEFORE_PRIORITY.into()];
+                    steps.push(RequestStep::Delay);
                     state.budget.races += RACES_BEFORE_PRIORITY;
-                    self.act_with_fates(&mut state, outrun, &fates)
+                    self.act_with_steps(&mut state, outrun, &steps)
                 }
                 other => self.act_undisturbed(&mut state, other),
             }
@@ -60,22 +62,24 @@ impl World {
         state
     }
 
-    /// Applies `action`, giving its writes to the lock's record these `fates` in order. Its other
+    /// Applies `action`, giving its writes to the lock's record these `steps` in order. Its other
     /// requests succeed.
-    fn act_with_fates(&mut self, state: &mut State, action: Action, fates: &[Fate]) {
+    fn act_with_steps(&mut self, state: &mut State, action: Action, steps: &[RequestStep]) {
         self.act(state, action);
-        let mut fates_of_writes = fates.iter().copied();
+        let mut write_steps = steps.iter().copied();
         while let Some(index) = state.requests.iter().position(|it| matches!(it.stage, Stage::Sent))
         {
             let request = &state.requests[index];
-            let fate = match request.operation {
+            let step = match request.operation {
                 Operation::Write(..) if request.at.is_lock() => {
-                    fates_of_writes.next().expect("a process sends one write at a time")
+                    write_steps.next().expect("a process sends one write at a time")
                 }
-                Operation::List(_) if matches!(action, Action::ReleaseSlowly(_)) => Fate::Serve,
-                _ => Fate::Complete,
+                Operation::List(_) if matches!(action, Action::ReleaseSlowly(_)) => {
+                    RequestStep::Serve
+                }
+                _ => RequestStep::Complete,
             };
-            self.act(state, Action::Request(request.at, index as u8, fate));
+            self.act(state, Action::Request(request.at, index as u8, step));
         }
     }
 
@@ -84,8 +88,8 @@ impl World {
         let first = state.requests.iter().position(|it| matches!(it.stage, Stage::Sent));
         for (index, request) in state.requests.iter().enumerate() {
             if first.is_none_or(|first| first == index) || !request.is_awaited() {
-                let add = |fate| actions.push(Action::Request(request.at, index as u8, fate));
-                self.fates(state, request, add);
+                let add = |step| actions.push(Action::Request(request.at, index as u8, step));
+                self.possible_steps(state, request, add);
             }
         }
         if first.is_some() {
@@ -171,7 +175,7 @@ impl World {
         let mut holders = state.object(LOCK).into_iter().flat_map(|it| &it.body.acquisitions);
         at.is_lock()
             && self.config.program(at.process).overlooks_crashes
-            && holders.any(|holder| state.process(holder.process).life > 0)
+            && holders.any(|holder| state.process(holder.process).restarts > 0)
     }
 
     fn may_poll(&mut self, state: &State, process: u8, node: &Node) -> bool {
@@ -190,7 +194,7 @@ impl World {
             && self.transition(state, at, &Input::Poll).1.iter().any(reads)
     }
 
-    /// Applies `action`, and then completes the requests that have no other possible fate.
+    /// Applies `action`, and then completes the requests that have no other possible step.
     pub(crate) fn act(&mut self, state: &mut State, action: Action) {
         self.apply(state, action);
         for step in 0.. {
@@ -199,9 +203,9 @@ impl World {
             self.check_state(state, step);
             let first = state.requests.iter().position(|it| matches!(it.stage, Stage::Sent));
             let Some(first) = first.filter(|_| state.past.broken.is_none()) else { break };
-            let mut fates = 0;
-            self.fates(state, &state.requests[first], |_| fates += 1);
-            if fates > 1
+            let mut choices = 0;
+            self.possible_steps(state, &state.requests[first], |_| choices += 1);
+            if choices > 1
                 || state
                     .requests
                     .iter()
@@ -209,7 +213,7 @@ impl World {
             {
                 break;
             }
-            self.serve(state, first, Fate::Complete);
+            self.serve(state, first, RequestStep::Complete);
         }
 
         self.tidy(state);
@@ -227,8 +231,8 @@ impl World {
         {
             let at = state.requests[index].at;
             let is_unheard = action == Action::AcquireUnheard(at.process) && at.key.is_ticket();
-            let fate = if is_unheard { Fate::ApplyUnheard } else { Fate::Complete };
-            self.act(state, Action::Request(at, index as u8, fate));
+            let step = if is_unheard { RequestStep::ApplyUnheard } else { RequestStep::Complete };
+            self.act(state, Action::Request(at, index as u8, step));
         }
     }
 
@@ -265,7 +269,7 @@ impl World {
                 state.budget.crashes -= 1;
                 return self.crash(state, process);
             }
-            Action::Request(_, index, fate) => return self.serve(state, index.into(), fate),
+            Action::Request(_, index, step) => return self.serve(state, index.into(), step),
             Action::Quorum(process, action) => return self.apply_to_quorum(state, process, action),
             Action::Expire => {
                 let id = state.witnessed.take().expect("a crash was witnessed");
@@ -340,7 +344,7 @@ impl World {
                 .object(LOCK)
                 .is_some_and(|it| !it.body.tickets.contains(&Some(AcquisitionId::of(ticket))))
         {
-            self.remove_vouched(state, AcquisitionId::of(ticket));
+            self.remove_ticket_of_dead_holder(state, AcquisitionId::of(ticket));
         }
     }
 

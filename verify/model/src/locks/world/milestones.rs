@@ -125,7 +125,7 @@ impl World {
     fn note_admission(&mut self, state: &State, id: AcquisitionId) {
         let is_gone = state.object(Key::Ticket(id)).is_none();
         self.milestones.note(is_gone, Milestone::GoneTicketAdmitted);
-        self.milestones.note(state.process(id.process).life > 0, Milestone::HandedToDeadWaiter);
+        self.milestones.note(state.process(id.process).restarts > 0, Milestone::HandedToDeadWaiter);
 
         let Some(known) = state.ticket(id) else { return };
         self.milestones.note(known.was_admitted, Milestone::AdmittedTwice);

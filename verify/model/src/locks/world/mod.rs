@@ -63,8 +63,8 @@ impl World {
 
     /// Returns the result of giving `input` to the machine at `at`, from the cache if possible.
     pub(super) fn transition(&mut self, state: &State, at: Address, input: &Input) -> Transition {
-        let life = state.process(at.process).life;
-        let circumstances = Circumstances { at, life, tick: state.tick };
+        let restarts = state.process(at.process).restarts;
+        let circumstances = Circumstances { at, restarts, tick: state.tick };
         // Only a lock's machine depends on its process's tickets.
         let tickets = if at.is_lock() { state.tickets_of(at.process) } else { 0 };
         let key = fingerprint((state.node(at), circumstances, tickets, input));
@@ -183,7 +183,7 @@ impl World {
             ticket.stage = TicketStage::Closed;
         }
         let this = state.process_mut(process);
-        (this.life, this.round) = (this.life + 1, None);
+        (this.restarts, this.round) = (this.restarts + 1, None);
     }
 
     /// Drops the machines of processes that have finished.

@@ -8,7 +8,7 @@ use proto::types::error::Result;
 use crate::locks::shared::Shared;
 use crate::locks::state::State;
 use crate::locks::state::node::Input;
-use crate::locks::terms::action::Fate;
+use crate::locks::terms::action::RequestStep;
 use crate::locks::terms::address::Address;
 use crate::locks::terms::mutant::Mutant;
 use crate::locks::world::World;
@@ -37,8 +37,8 @@ impl World {
             && state.guards(at).iter().any(|it| !it.is_released && !self.works(state, at, it))
     }
 
-    pub(super) fn mutate_outcome(&self, outcome: Input, fate: Fate) -> Input {
-        let was_refused = fate == Fate::ReadBack && matches!(outcome, Input::Applied(_));
+    pub(super) fn mutate_outcome(&self, outcome: Input, step: RequestStep) -> Input {
+        let was_refused = step == RequestStep::ReadBack && matches!(outcome, Input::Applied(_));
         let is_denied = match self.config.mutant {
             Some(M::NoReadBack) => was_refused,
             Some(M::AmbiguousWriteIgnored) => matches!(outcome, Input::Unknown),

@@ -11,7 +11,7 @@ use proto::record::Ticket;
 use crate::locks::config::{Listings, SLOW_RATE};
 use crate::locks::state::State;
 use crate::locks::state::ticket::BYSTANDERS;
-use crate::locks::terms::action::{Action, Ending, Fate};
+use crate::locks::terms::action::{Action, Ending, RequestStep};
 use crate::locks::terms::address::{AcquisitionId, Address, Key};
 use crate::locks::terms::invariant::Invariant;
 use crate::locks::world::World;
@@ -30,13 +30,13 @@ impl World {
             return self.check_undisturbed_round(state);
         }
         let waiting = waiting_acquisitions(state);
-        if waiting == 0 || duty(state, actions).is_some() {
+        if waiting == 0 || next_healthy_action(state, actions).is_some() {
             return None;
         }
         let (mut state, mut path, end) =
-            (state.clone(), Vec::new(), state.tick + self.patience(state));
+            (state.clone(), Vec::new(), state.tick + self.max_wait_ticks(state));
         while waiting_acquisitions(&state) == waiting && state.past.broken.is_none() {
-            let action = duty(&state, &self.actions(&state)).unwrap_or(Action::Tick);
+            let action = next_healthy_action(&state, &self.actions(&state)).unwrap_or(Action::Tick);
             if (action == Action::Tick && state.tick == end) || path.len() == MOST_ACTIONS {
                 return Some((Invariant::WaitsEnd, path));
             }
@@ -48,7 +48,7 @@ impl World {
 
     /// Returns how many ticks the record's entries and the queue's tickets may delay waiters for.
     /// They all expire concurrently, so only the slowest one counts.
-    fn patience(&self, state: &State) -> u8 {
+    fn max_wait_ticks(&self, state: &State) -> u8 {
         let tick = self.config.tick * SLOW_RATE / 1_000_000;
         let ticks = |time: Duration| time.as_micros().div_ceil(tick.as_micros()) as u8;
         let lease = |ttl| ticks(takeover_delay(ttl));
@@ -93,13 +93,13 @@ fn waiting_acquisitions(state: &State) -> usize {
 
 /// Returns the next action that would occur with a healthy network and no frozen processes. Holders
 /// release, unless their lease has been broken.
-fn duty(state: &State, actions: &[Action]) -> Option<Action> {
+fn next_healthy_action(state: &State, actions: &[Action]) -> Option<Action> {
     actions.iter().copied().find(|action| match *action {
         Action::Exit(process, guard, Ending::Release) => {
             let entry = state.guards(Address::lock(process))[usize::from(guard)].entry;
             state.record(Key::Lock(0)).is_none_or(|record| record.break_of(entry).is_none())
         }
-        Action::Request(.., Fate::Complete)
+        Action::Request(.., RequestStep::Complete)
         | Action::Wake(_)
         | Action::Poll(_)
         | Action::Disperse => true,

@@ -204,7 +204,7 @@ impl World {
             return None;
         }
         let (mut state, mut path) = (state.clone(), Vec::new());
-        state.process_mut(0).life += 1;
+        state.process_mut(0).restarts += 1;
         for action in
             members.clone().map(QuorumAction::PreVote).chain(members.map(QuorumAction::Vote))
         {

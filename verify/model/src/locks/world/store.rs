@@ -1,8 +1,8 @@
 //! The simulated object store, and the network that leads to it.
 //!
 //! A request is part of the state while it's in flight, and its [`Stage`] says how far it has got.
-//! The search tries each [`Fate`] that the budget allows: the request may complete, be delayed,
-//! fail, be applied without a response, or be applied twice.
+//! The search tries each [`RequestStep`] that the budget allows: the request may complete, be
+//! delayed, fail, be applied without a response, or be applied twice.
 //!
 //! After an ambiguous write, the library reads the record back to learn the outcome. It does that
 //! in `storage`, outside the state machine, so the model reimplements the read-back here.
@@ -16,7 +16,7 @@ use crate::locks::shared::Shared;
 use crate::locks::state::node::Input;
 use crate::locks::state::store::{Body, Object, Operation, Request, Stage};
 use crate::locks::state::{State, set};
-use crate::locks::terms::action::Fate;
+use crate::locks::terms::action::RequestStep;
 use crate::locks::terms::address::{Address, Key};
 use crate::locks::terms::invariant::Invariant;
 use crate::locks::terms::milestone::Milestone;
@@ -57,85 +57,97 @@ impl World {
         }
     }
 
-    /// Calls `add` with each fate that the budget allows for `request`.
-    pub(super) fn fates(&self, state: &State, request: &Request, mut add: impl FnMut(Fate)) {
+    /// Calls `add` with each step that the budget allows for `request`.
+    pub(super) fn possible_steps(
+        &self,
+        state: &State,
+        request: &Request,
+        mut add: impl FnMut(RequestStep),
+    ) {
         let (budget, is_new) = (&state.budget, matches!(request.stage, Stage::Sent));
-        let mut allow = |is_possible: bool, fates: &[Fate]| {
-            fates.iter().filter(|_| is_possible).copied().for_each(&mut add)
+        let mut allow = |is_possible: bool, steps: &[RequestStep]| {
+            steps.iter().filter(|_| is_possible).copied().for_each(&mut add)
         };
-        allow(true, &[Fate::Complete]);
+        allow(true, &[RequestStep::Complete]);
         let may_fail = budget.faults > 0;
         let is_ticket = request.at.key.is_ticket();
         match (&request.operation, &request.stage) {
             (_, Stage::Orphaned | Stage::Served(..) | Stage::Listed(_)) => {}
             (Operation::List(_), _) if !self.config.disturbs_queue => {}
             _ if is_ticket && !self.config.disturbs_queue => {}
-            (_, Stage::Applied) => allow(true, &[Fate::ReadBack, Fate::TimeOut]),
+            (_, Stage::Applied) => allow(true, &[RequestStep::ReadBack, RequestStep::TimeOut]),
             (Operation::Write(expected, _), _) => {
                 let is_accepted = *expected == state.version(request.at.key);
-                allow(is_new && budget.delays > 0, &[Fate::Delay]);
-                allow(may_fail && is_accepted, &[Fate::ApplyUnheard, Fate::ReadBack]);
-                allow(may_fail && !is_accepted, &[Fate::TimeOut]);
-                allow(may_fail, &[Fate::Fail]);
-                allow(budget.duplicates > 0 && is_accepted, &[Fate::ApplyTwice]);
+                allow(is_new && budget.delays > 0, &[RequestStep::Delay]);
+                allow(may_fail && is_accepted, &[RequestStep::ApplyUnheard, RequestStep::ReadBack]);
+                allow(may_fail && !is_accepted, &[RequestStep::TimeOut]);
+                allow(may_fail, &[RequestStep::Fail]);
+                allow(budget.duplicates > 0 && is_accepted, &[RequestStep::ApplyTwice]);
                 // Only hedge creations. A version never recurs, so a copy of a refused update would
                 // be refused too.
                 allow(
                     budget.hedges > 0 && !is_accepted && expected.is_none(),
-                    &[Fate::RefuseFirst],
+                    &[RequestStep::RefuseFirst],
                 );
                 let is_update = request.at.is_lock() && expected.is_some();
-                allow(budget.races > 0 && is_accepted && is_update, &[Fate::LoseRace]);
+                allow(budget.races > 0 && is_accepted && is_update, &[RequestStep::LoseRace]);
             }
             (Operation::Read(_), _) => {
-                allow(is_new && budget.slow_reads > 0, &[Fate::Delay]);
-                allow(!is_new, &[Fate::Serve]);
-                allow(!is_new && may_fail, &[Fate::Fail]);
+                allow(is_new && budget.slow_reads > 0, &[RequestStep::Delay]);
+                allow(!is_new, &[RequestStep::Serve]);
+                allow(!is_new && may_fail, &[RequestStep::Fail]);
             }
             (Operation::List(_), _) => {
-                allow(budget.slow_reads > 0, &[Fate::Serve]);
-                allow(may_fail, &[Fate::Fail]);
+                allow(budget.slow_reads > 0, &[RequestStep::Serve]);
+                allow(may_fail, &[RequestStep::Fail]);
                 for id in state.stored_tickets() {
-                    allow(budget.false_listings > 0, &[Fate::Omit(id), Fate::Backdate(id)]);
+                    allow(
+                        budget.false_listings > 0,
+                        &[RequestStep::Omit(id), RequestStep::Backdate(id)],
+                    );
                 }
             }
             // One failure here represents all of the library's attempts.
             (Operation::DeleteOwn | Operation::DeleteDead, _) => {
-                allow(is_new && budget.delays > 0, &[Fate::Delay]);
-                allow(is_new && may_fail, &[Fate::Fail]);
+                allow(is_new && budget.delays > 0, &[RequestStep::Delay]);
+                allow(is_new && may_fail, &[RequestStep::Fail]);
                 let is_own = matches!(request.operation, Operation::DeleteOwn);
-                allow(is_new && may_fail && is_own, &[Fate::RefuseDeletion]);
+                allow(is_new && may_fail && is_own, &[RequestStep::RefuseDeletion]);
             }
         }
     }
 
-    pub(super) fn serve(&mut self, state: &mut State, index: usize, fate: Fate) {
+    pub(super) fn serve(&mut self, state: &mut State, index: usize, step: RequestStep) {
         let mut request = state.requests.remove(index);
         let (at, is_write) = (request.at, request.may_be_applied());
-        match fate {
-            Fate::Serve if matches!(request.stage, Stage::Sent) => state.budget.slow_reads -= 1,
-            Fate::Omit(_) | Fate::Backdate(_) => state.budget.false_listings -= 1,
-            Fate::Complete | Fate::Serve => {}
+        match step {
+            RequestStep::Serve if matches!(request.stage, Stage::Sent) => {
+                state.budget.slow_reads -= 1
+            }
+            RequestStep::Omit(_) | RequestStep::Backdate(_) => state.budget.false_listings -= 1,
+            RequestStep::Complete | RequestStep::Serve => {}
             _ if matches!(request.stage, Stage::Applied) => {}
-            Fate::Delay if is_write => state.budget.delays -= u8::from(state.budget.delays != ANY),
-            Fate::Delay => state.budget.slow_reads -= 1,
-            Fate::ApplyTwice => state.budget.duplicates -= 1,
-            Fate::RefuseFirst => state.budget.hedges -= 1,
-            Fate::LoseRace => {
+            RequestStep::Delay if is_write => {
+                state.budget.delays -= u8::from(state.budget.delays != ANY)
+            }
+            RequestStep::Delay => state.budget.slow_reads -= 1,
+            RequestStep::ApplyTwice => state.budget.duplicates -= 1,
+            RequestStep::RefuseFirst => state.budget.hedges -= 1,
+            RequestStep::LoseRace => {
                 state.budget.races -= 1;
                 self.write_as_stranger(state);
             }
             _ => state.budget.faults -= 1,
         }
-        let (stage, answer) = match (&request.operation, fate) {
-            (_, Fate::Delay) => {
+        let (stage, answer) = match (&request.operation, step) {
+            (_, RequestStep::Delay) => {
                 let is_timed = self.config.has(Mutant::TimerFromSend);
                 (Some(Stage::Delayed(if is_timed { state.tick } else { 0 })), None)
             }
-            (Operation::Read(_), Fate::Serve) => {
+            (Operation::Read(_), RequestStep::Serve) => {
                 (Some(Stage::Served(state.object(at.key).cloned(), state.tick)), None)
             }
-            (Operation::Read(_), Fate::Fail) => (None, Some(Input::ReadFailed)),
+            (Operation::Read(_), RequestStep::Fail) => (None, Some(Input::ReadFailed)),
             (Operation::Read(known), _) => {
                 if at.is_lock() && !matches!(request.stage, Stage::Served(..)) {
                     state.process_mut(at.process).has_news = false;
@@ -143,17 +155,17 @@ impl World {
                 (None, Some(self.serve_read(state, &request, *known)))
             }
             (Operation::Write(expected, body), _) => {
-                let (stage, answer) = self.serve_write(state, &request, *expected, body, fate);
-                (stage, answer.map(|answer| self.mutate_outcome(answer, fate)))
+                let (stage, answer) = self.serve_write(state, &request, *expected, body, step);
+                (stage, answer.map(|answer| self.mutate_outcome(answer, step)))
             }
-            (Operation::List(from), Fate::Serve) => {
-                (Some(Stage::Listed(self.serve_listing(state, &request, *from, fate))), None)
+            (Operation::List(from), RequestStep::Serve) => {
+                (Some(Stage::Listed(self.serve_listing(state, &request, *from, step))), None)
             }
             (Operation::List(from), _) => {
-                (None, Some(Input::Response(self.serve_listing(state, &request, *from, fate))))
+                (None, Some(Input::Response(self.serve_listing(state, &request, *from, step))))
             }
             (Operation::DeleteOwn | Operation::DeleteDead, _) => {
-                return self.serve_deletion(state, &request, fate);
+                return self.serve_deletion(state, &request, step);
             }
         };
         if let Some(stage) = stage {
@@ -174,20 +186,20 @@ impl World {
         Input::Read(found, tick, is_known)
     }
 
-    /// Applies `fate` to a write. Returns the write's next stage and the response to its sender.
+    /// Applies `step` to a write. Returns the write's next stage and the response to its sender.
     fn serve_write(
         &mut self,
         state: &mut State,
         request: &Request,
         expected: Option<u64>,
         body: &Shared<Body>,
-        fate: Fate,
+        step: RequestStep,
     ) -> (Option<Stage>, Option<Input>) {
         let (at, applied) = (request.at, Some(Input::Applied(body.version)));
-        match (fate, &request.stage) {
-            (Fate::Fail, _) => (None, Some(Input::Failed)),
-            (Fate::TimeOut, _) => (None, Some(Input::Unknown)),
-            (Fate::ReadBack, _) => {
+        match (step, &request.stage) {
+            (RequestStep::Fail, _) => (None, Some(Input::Failed)),
+            (RequestStep::TimeOut, _) => (None, Some(Input::Unknown)),
+            (RequestStep::ReadBack, _) => {
                 let answer = read_back(state, at.key, expected, body);
                 let event = match answer {
                     Input::Applied(_) => Milestone::FoundApplied,
@@ -217,11 +229,11 @@ impl World {
                         .note(is_own && is_open == Some(false), Milestone::LateRenewalRefused);
                     self.milestones.note(!is_own && is_open == Some(true), Milestone::EndRefused);
                 }
-                let copy = (fate == Fate::RefuseFirst).then_some(Stage::Orphaned);
+                let copy = (step == RequestStep::RefuseFirst).then_some(Stage::Orphaned);
                 (copy, Some(read_back(state, at.key, expected, body)))
             }
-            (Fate::ApplyUnheard, _) => (Some(Stage::Applied), None),
-            (Fate::ApplyTwice, _) => (Some(Stage::Orphaned), applied),
+            (RequestStep::ApplyUnheard, _) => (Some(Stage::Applied), None),
+            (RequestStep::ApplyTwice, _) => (Some(Stage::Orphaned), applied),
             _ => (None, applied),
         }
     }
@@ -300,27 +312,27 @@ impl World {
         state: &State,
         request: &Request,
         from: Option<WallTime>,
-        fate: Fate,
+        step: RequestStep,
     ) -> Shared<Response> {
         if let Stage::Listed(listing) = &request.stage {
             return listing.clone();
         }
-        if fate == Fate::Fail || self.config.listings == Listings::Fail {
+        if step == RequestStep::Fail || self.config.listings == Listings::Fail {
             return Shared::new(Response::Tickets(Err(Error::new(self.config.failure, ""))));
         }
         self.note_listing(state, request.at.process);
-        let mut listing = self.list(state, fate);
+        let mut listing = self.list(state, step);
         listing.retain(|listed| Some(listed.ticket.since) >= from);
         Shared::new(Response::Tickets(Ok(listing)))
     }
 
-    fn serve_deletion(&mut self, state: &mut State, request: &Request, fate: Fate) {
+    fn serve_deletion(&mut self, state: &mut State, request: &Request, step: RequestStep) {
         let id = request.at.key.ticket().expect("only tickets are deleted");
         let is_own = matches!(request.operation, Operation::DeleteOwn);
-        if fate == Fate::RefuseDeletion {
+        if step == RequestStep::RefuseDeletion {
             return self.feed(state, request.at, Input::CloseByWrite);
         }
-        let is_applied = fate != Fate::Fail;
+        let is_applied = step != RequestStep::Fail;
         if is_applied {
             self.milestones.note(!is_own, Milestone::TicketRemoved);
             let has_priority = state.ticket(id).is_some_and(|it| it.ticket.has_priority());

@@ -29,7 +29,7 @@ use crate::locks::state::past::Note;
 use crate::locks::state::store::Operation;
 use crate::locks::state::ticket::{BYSTANDERS, KnownTicket, TicketStage};
 use crate::locks::state::{State, set};
-use crate::locks::terms::action::Fate;
+use crate::locks::terms::action::RequestStep;
 use crate::locks::terms::address::{AcquisitionId, Address, Key};
 use crate::locks::terms::milestone::Milestone;
 use crate::locks::terms::mutant::Mutant;
@@ -167,7 +167,7 @@ impl World {
 
     /// Removes the ticket of a holder that an operator has declared dead, and that no longer has an
     /// entry.
-    pub(super) fn remove_vouched(&mut self, state: &mut State, id: AcquisitionId) {
+    pub(super) fn remove_ticket_of_dead_holder(&mut self, state: &mut State, id: AcquisitionId) {
         let Some(found) = state.record(Key::Ticket(id)) else { return };
         for entry in found.holders.iter().map(|entry| entry.id).collect::<Vec<_>>() {
             state.past.add(Note::Overridden(entry));
@@ -194,8 +194,8 @@ impl World {
 
 // The queue's folder in the store.
 impl World {
-    /// Returns what a listing would show now. `fate` may omit or backdate one ticket.
-    pub(super) fn list(&self, state: &State, fate: Fate) -> Vec<ListedTicket> {
+    /// Returns what a listing would show now. `step` may omit or backdate one ticket.
+    pub(super) fn list(&self, state: &State, step: RequestStep) -> Vec<ListedTicket> {
         let mut listing = Vec::new();
         for (id, known) in &state.tickets {
             let Some(object) = state.object(Key::Ticket(*id)) else { continue };
@@ -207,9 +207,9 @@ impl World {
             // Only worlds with the store-clock rule track when an object was written.
             let has_times = self.config.store_clock.is_some();
             let age = has_times.then(|| self.config.tick * u32::from(state.tick - object.written));
-            match fate {
-                Fate::Omit(omitted) if omitted == *id => {}
-                Fate::Backdate(backdated) if backdated == *id => {
+            match step {
+                RequestStep::Omit(omitted) if omitted == *id => {}
+                RequestStep::Backdate(backdated) if backdated == *id => {
                     listing.push(ListedTicket {
                         age: Some(takeover_delay(ticket.waiting_ttl())),
                         ticket,
