@@ -152,7 +152,7 @@ impl Checker {
         let what = || format!("c{call} of p{process} began {}", ITEMS[item].text);
         self.count_attempt(&attempt);
         self.batch.attempts.push(attempt);
-        self.check_cover(now, item, hosts);
+        self.check_item_exclusion(now, item, hosts);
 
         let is_done = self.batch.success_of(item).is_some_and(|it| self.is_retained(it, now));
         if is_done && !self.batch.freed.contains(&lease) {
@@ -187,7 +187,7 @@ impl Checker {
         hosts: &[Host],
     ) {
         let item = self.batch.attempts[number].item;
-        self.check_cover(now, item, hosts);
+        self.check_item_exclusion(now, item, hosts);
         if is_success {
             self.batch.finished.insert(item);
         }
@@ -198,7 +198,7 @@ impl Checker {
         self.batch.attempts[number].is_over = true;
     }
 
-    fn check_cover(&mut self, now: Time, item: usize, hosts: &[Host]) {
+    fn check_item_exclusion(&mut self, now: Time, item: usize, hosts: &[Host]) {
         if let [first, second, ..] = self.valid_attempts(now, item, hosts)[..] {
             let what = format!("{} runs in c{} and c{}", ITEMS[item].text, first.call, second.call);
             self.violate(now, "no two valid leases cover one item", || what);

@@ -31,7 +31,7 @@ impl Checker {
     ) -> usize {
         self.locks[lock].recording.add(user, UserEvent::Acquiring);
         let state = CallState::Pending;
-        let (with, began) = (None, now);
+        let (paired_call, began) = (None, now);
         let group = None;
         let tracked = TrackedCall {
             lock,
@@ -39,7 +39,7 @@ impl Checker {
             incarnation,
             user,
             mode,
-            with,
+            paired_call,
             limited,
             group,
             work: None,
@@ -217,7 +217,7 @@ impl Checker {
             }
             // A call for two locks holds one while it waits for the next, and releases the held
             // lock if its lease is lost.
-            CallState::Acquired(_) | CallState::Pending if call.with.is_some() => return,
+            CallState::Acquired(_) | CallState::Pending if call.paired_call.is_some() => return,
             CallState::Acquired(_) | CallState::Pending => applied,
             CallState::Dead => return,
         };
@@ -232,7 +232,7 @@ impl Checker {
         let late_until = host.troubled_until();
         // A process keeps trying to clean up an entry for at least 0.9 of its TTL, and then lets it
         // expire. We use less, because its clock may be fast and it backs off between attempts.
-        let patience = ttl.mul_f64(0.7);
+        let cleanup_window = ttl.mul_f64(0.7);
         // If an acquisition ended before its call did, cleanup began at that point. A quorum vote
         // ends with its round, so its time counts from its write. If the store is unresponsive for
         // that long, the lock is freed by lease expiry instead.
@@ -240,14 +240,14 @@ impl Checker {
             tracked.acquisitions.get(&id).filter(|_| tracked.quorum_role == QuorumRole::Member);
         let ended = vote.map_or(applied, |vote| vote.sent);
         let unending = match call.state {
-            CallState::GivenUp(at) => late_until > at.min(ended) + patience,
+            CallState::GivenUp(at) => late_until > at.min(ended) + cleanup_window,
             // The call abandoned this id and acquired the lock under another.
-            CallState::Acquired(_) => late_until > ended + patience,
+            CallState::Acquired(_) => late_until > ended + cleanup_window,
             CallState::Pending | CallState::Dead => false,
         };
         // A call for two locks may have lost one while waiting for the next. That entry is also
         // left to expire.
-        let lost = call.with.is_some() && late_until > applied;
+        let lost = call.paired_call.is_some() && late_until > applied;
         if call.limited || unending || lost {
             return;
         }

@@ -27,7 +27,7 @@ use crate::host::{Host, State};
 
 /// The time allowed for the library to notice a clock jump or a pause. It checks the clocks every
 /// second.
-pub(super) const NOTICING: Duration = Duration::from_millis(1200);
+pub(super) const DETECTION_DELAY: Duration = Duration::from_millis(1200);
 
 impl Checker {
     /// Called when a call acquires a lock. Returns the new guard's number.
@@ -355,7 +355,7 @@ impl Checker {
             let guard = &self.guards[number];
             let host = &hosts[guard.process];
             let excused = self.locks[lock].acquisitions.get(&guard.id);
-            let calm = host.disturbed_at.is_none_or(|at| now > at + NOTICING);
+            let calm = host.disturbed_at.is_none_or(|at| now > at + DETECTION_DELAY);
             if is_held(&guard.status)
                 && host.state == State::Running
                 && calm
@@ -402,7 +402,8 @@ impl Checker {
                 self.has_lost_a_record(acquisition.and_then(|acquisition| acquisition.call))
             }
             LossReason::RecordDeleted => {
-                let call = acquisition.and_then(|acquisition| self.calls[acquisition.call?].with);
+                let call =
+                    acquisition.and_then(|acquisition| self.calls[acquisition.call?].paired_call);
                 let with = call.map(|call| &self.locks[self.calls[call].lock]);
                 tracked.deleted.is_some() || with.is_some_and(|with| with.deleted.is_some())
             }

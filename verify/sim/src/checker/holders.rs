@@ -68,7 +68,7 @@ impl Checker {
 
         let holders_before = before.map_or(&[][..], |record| &record.holders);
         let change = Change::between(holders_before, after);
-        self.judge_room(now, after, &change);
+        self.judge_capacity(now, after, &change);
         self.judge_turns(now, lock, &change.entered);
         self.judge_leavers(now, lock, writer, after, &change);
         self.count_turns(writer, holders_before, after, &change);
@@ -89,7 +89,7 @@ impl Checker {
     }
 
     /// Checks that the lock has capacity for its new holders.
-    fn judge_room(&mut self, now: Time, after: &Record, change: &Change<'_>) {
+    fn judge_capacity(&mut self, now: Time, after: &Record, change: &Change<'_>) {
         if change.entered.is_empty() {
             return;
         }

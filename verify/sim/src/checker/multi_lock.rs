@@ -22,8 +22,8 @@ impl Checker {
     ) -> usize {
         let [first, second] = [0, 1]
             .map(|lock| self.call_begins(now, lock, process, incarnation, user, (mode, limited)));
-        self.calls[first].with = Some(second);
-        self.calls[second].with = Some(first);
+        self.calls[first].paired_call = Some(second);
+        self.calls[second].paired_call = Some(first);
         first
     }
 
@@ -40,14 +40,14 @@ impl Checker {
     /// calls, one per lock.
     pub(super) fn call_on(&self, lock: usize, owner: &Owner) -> Option<usize> {
         let call = call_of(owner)?;
-        let with = self.calls.get(call).and_then(|call| call.with);
-        with.filter(|with| self.calls[*with].lock == lock).or(Some(call))
+        let paired_call = self.calls.get(call).and_then(|call| call.paired_call);
+        paired_call.filter(|paired_call| self.calls[*paired_call].lock == lock).or(Some(call))
     }
 
     /// Returns the same call's latest acquisition of the other lock.
     pub(super) fn other_acquisition(&self, one: Option<&Acquisition>) -> Option<&Acquisition> {
-        let with = self.calls[one?.call?].with?;
-        let others = self.locks[self.calls[with].lock].acquisitions.values();
-        others.filter(|other| other.call == Some(with)).max_by_key(|other| other.token)
+        let paired_call = self.calls[one?.call?].paired_call?;
+        let others = self.locks[self.calls[paired_call].lock].acquisitions.values();
+        others.filter(|other| other.call == Some(paired_call)).max_by_key(|other| other.token)
     }
 }

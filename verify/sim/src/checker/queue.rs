@@ -304,9 +304,9 @@ impl Checker {
         let id = tracked.ticket.id;
         let lock = &self.locks[tracked.lock];
         let may_be_lost = lock.acquisitions.iter().any(|(entry, acquisition)| {
-            let is_limited = acquisition
-                .call
-                .is_some_and(|call| self.calls[call].limited || self.calls[call].with.is_some());
+            let is_limited = acquisition.call.is_some_and(|call| {
+                self.calls[call].limited || self.calls[call].paired_call.is_some()
+            });
             // If the record is deleted by hand, its holder keeps working until its next renewal.
             let is_deleted = lock.was_deleted_with(acquisition);
             let may_be_lost = is_limited || is_deleted || self.tickets.is_marked(*entry);

@@ -49,7 +49,7 @@ impl Checker {
             let is_its = |lease: &HolderEntry| self.process_of_entry(lease) == Some(process);
             // If there's also a live holder, the dead one may not be blocking anyone.
             let is_vacant = record.holders.iter().any(is_its)
-                && record.holders.iter().all(|it| is_its(it) || self.is_of_the_dead(it, hosts));
+                && record.holders.iter().all(|it| is_its(it) || self.has_dead_owner(it, hosts));
             if tracked.quorum_role == QuorumRole::Member || !is_vacant {
                 continue;
             }
@@ -104,7 +104,7 @@ impl Checker {
     }
 
     /// Whether the process that the entry was written for has died.
-    fn is_of_the_dead(&self, lease: &HolderEntry, hosts: &[Host]) -> bool {
+    fn has_dead_owner(&self, lease: &HolderEntry, hosts: &[Host]) -> bool {
         let call = call_of(&lease.owner).map(|call| &self.calls[call]);
         let owner = match (call, HandoffGroup::of(&lease.owner)) {
             (Some(call), _) => (call.process, call.incarnation),
@@ -118,7 +118,7 @@ impl Checker {
     /// Whether the entry is under a ticket that has ended, or whose process has died.
     pub(super) fn is_under_lost_ticket(&self, lease: &HolderEntry, hosts: &[Host]) -> bool {
         let Some(ticket) = lease.ticket_id() else { return false };
-        self.tickets.is_over(ticket) || self.is_of_the_dead(lease, hosts)
+        self.tickets.is_over(ticket) || self.has_dead_owner(lease, hosts)
     }
 
     pub(super) fn check_successor(
@@ -152,7 +152,7 @@ impl Checker {
             call.lock == lock
                 && call.mode == Mode::Forever
                 && !is_behind_guard
-                && call.with.is_none()
+                && call.paired_call.is_none()
                 && !is_too_early
                 && call.state == CallState::Pending
                 && call.began < since

@@ -16,7 +16,7 @@ use leaselock::{HolderId, LeaseStatus, LeaseWatch, LossReason};
 use proto::record::{EndReason, Kind, Mode, Record};
 
 use super::Checker;
-use super::guards::{NOTICING, is_overdue, trusts};
+use super::guards::{DETECTION_DELAY, is_overdue, trusts};
 use super::ledger::locks::Acquisition;
 use super::ledger::tickets::Renewal;
 use super::ledger::users::{Claim, Observer, Writer};
@@ -254,7 +254,7 @@ impl Checker {
     fn check_ticket_loss_reported(&mut self, now: Time, number: usize, hosts: &[Host]) {
         let guard = &self.guards[number];
         let (id, process, host) = (guard.id, guard.process, &hosts[guard.process]);
-        let calm = host.disturbed_at.is_none_or(|at| now > at + NOTICING);
+        let calm = host.disturbed_at.is_none_or(|at| now > at + DETECTION_DELAY);
         let acquisition = self.locks[guard.lock].acquisitions.get(&id);
         let gone = acquisition.is_some_and(|acquisition| acquisition.left.is_some());
         let excused = acquisition.is_some_and(|acquisition| acquisition.excused.is_some());

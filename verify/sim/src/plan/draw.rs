@@ -39,8 +39,8 @@ impl Plan {
         let processes = processes(&mut rng, &rates, ttl);
         let store = store(&mut rng, &rates);
         let latency = latency(&mut rng, ttl);
-        let turns = if seconds < 10 { 9 } else { 5 };
-        let length = (ttl * turns).clamp(Duration::from_secs(11), Duration::from_secs(180));
+        let ttls = if seconds < 10 { 9 } else { 5 };
+        let length = (ttl * ttls).clamp(Duration::from_secs(11), Duration::from_secs(180));
         let habits = habits(&mut rng, ttl);
         let mut plan = Self {
             seed,

@@ -158,7 +158,7 @@ impl fmt::Display for Fault {
             FaultTime::Read { process, nth } => write!(f, "p{process}'s read {nth}: ")?,
         }
         match self.kind {
-            FaultKind::Request(fate) => write!(f, "{fate:?}"),
+            FaultKind::Request(fault) => write!(f, "{fault:?}"),
             other => write!(f, "{other:?}"),
         }
     }

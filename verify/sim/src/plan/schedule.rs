@@ -231,11 +231,11 @@ fn draw(plan: &Plan, rng: &mut SmallRng) -> Fault {
     match rng.below(20) {
         0..=4 => Fault {
             time: FaultTime::Write { process, nth },
-            kind: FaultKind::Request(write_fate(plan, rng)),
+            kind: FaultKind::Request(write_fault(plan, rng)),
         },
         5 => Fault {
             time: FaultTime::Read { process, nth },
-            kind: FaultKind::Request(read_fate(plan, rng)),
+            kind: FaultKind::Request(read_fault(plan, rng)),
         },
         6..=11 => Fault {
             time: FaultTime::Applied { process, nth, after: delay_after_write(plan, process, rng) },
@@ -354,7 +354,7 @@ fn isolation(plan: &Plan, rng: &mut SmallRng) -> Fault {
     }
 }
 
-fn write_fate(plan: &Plan, rng: &mut SmallRng) -> RequestFault {
+fn write_fault(plan: &Plan, rng: &mut SmallRng) -> RequestFault {
     let failure = failure(rng);
     let later = length(plan, rng);
     match rng.below(10) {
@@ -372,7 +372,7 @@ fn write_fate(plan: &Plan, rng: &mut SmallRng) -> RequestFault {
     }
 }
 
-fn read_fate(plan: &Plan, rng: &mut SmallRng) -> RequestFault {
+fn read_fault(plan: &Plan, rng: &mut SmallRng) -> RequestFault {
     let later = length(plan, rng).min(plan.ttl / 7);
     match rng.below(5) {
         0 => RequestFault::Lost,

@@ -195,7 +195,7 @@ impl Work {
     async fn run(&self, text: &str, guard: &LockGuard) -> Result<(), String> {
         let item = index_of(text);
         let attempt = self.begin(item, guard);
-        let (time, fails) = self.draw_fate(item, attempt.number);
+        let (time, fails) = self.draw_time_and_failure(item, attempt.number);
         self.clock.sleep(time).await;
 
         let world = &mut *lock(&self.clock.world);
@@ -225,7 +225,7 @@ impl Work {
     }
 
     /// Draws how long an attempt takes, and whether it fails.
-    fn draw_fate(&self, item: usize, attempt: usize) -> (Duration, bool) {
+    fn draw_time_and_failure(&self, item: usize, attempt: usize) -> (Duration, bool) {
         let world = lock(&self.clock.world);
         if world.faults_ended() {
             return (Duration::ZERO, false);

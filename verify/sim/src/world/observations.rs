@@ -238,7 +238,7 @@ impl World {
         let key = format!("{}.lock", Plan::name(which));
         let Some(made) = self.objects.get(&key).map(|object| object.made) else { return };
         // If updates can create a missing object, a holder wouldn't notice the deletion.
-        if self.now < made + self.youth() || self.plan.store.updates_create {
+        if self.now < made + self.min_deletion_age() || self.plan.store.updates_create {
             return;
         }
         // A create that is held back for a lull relies on only old records being deleted.
@@ -256,7 +256,7 @@ impl World {
     ///
     /// Dates are rounded down by up to 1 s, and the servers that timestamp objects differ by up to
     /// 2 s. The dates on a cloud's responses can lag those by another second.
-    fn youth(&self) -> Time {
+    fn min_deletion_age(&self) -> Time {
         let seconds = if self.plan.store.cloud.is_some() { 4 } else { 3 };
         Duration::from_secs(seconds) + self.plan.round_trip() * 4
     }

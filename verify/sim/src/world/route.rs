@@ -56,14 +56,14 @@ fn travel(latency: &Latency, rng: &mut SmallRng) -> Duration {
 
 impl Route {
     /// Applies a fault to this route.
-    pub(crate) fn with_fault(mut self, fate: RequestFault) -> Self {
+    pub(crate) fn with_fault(mut self, fault: RequestFault) -> Self {
         self.plain = false;
         let there = self.copies.first().copied().unwrap_or_default();
         let round = match self.response {
             Response::FromStore { after, .. } => there + after,
             _ => there,
         };
-        match fate {
+        match fault {
             RequestFault::Lost => (self.copies, self.response) = (Vec::new(), Response::Missing),
             RequestFault::Unanswered => self.response = Response::Missing,
             RequestFault::Late(by) => self.copies.iter_mut().for_each(|copy| *copy += by),
@@ -116,7 +116,7 @@ impl Route {
         latency: &Latency,
         rng: &mut SmallRng,
     ) -> Self {
-        let fate = match network_faults {
+        let fault = match network_faults {
             NetworkFaults::Cut => RequestFault::Lost,
             NetworkFaults::Mute => RequestFault::Unanswered,
             NetworkFaults::Denied => RequestFault::Before(Failure::Denied),
@@ -138,7 +138,7 @@ impl Route {
                 return self;
             }
         };
-        self.with_fault(fate)
+        self.with_fault(fault)
     }
 }
 

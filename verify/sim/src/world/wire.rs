@@ -161,10 +161,10 @@ impl World {
                     }
                     _ => false,
                 };
-                if let (true, true, FaultKind::Request(fate)) =
+                if let (true, true, FaultKind::Request(request_fault)) =
                     (hit, self.enabled_faults[number], fault.kind)
                 {
-                    route = route.with_fault(fate);
+                    route = route.with_fault(request_fault);
                 }
             }
         }
@@ -223,11 +223,11 @@ impl World {
             self.counts.add("updates that created an object");
         }
         self.count_arrival(&operation, &reply, number, given_up);
-        let fate = match &reply {
+        let kind = match &reply {
             Ok(_) => Kind::Applied,
             Err(_) => Kind::Refused,
         };
-        self.note(Some(process), fate, || format!("#{number}.{copy} {}", outcome(&reply)));
+        self.note(Some(process), kind, || format!("#{number}.{copy} {}", outcome(&reply)));
         if let (Operation::Put { body, attributes, .. }, Ok(_)) = (&operation, &reply)
             && operation.is_of_interest()
         {

@@ -20,7 +20,7 @@ pub(crate) struct TrackedCall {
     pub(crate) user: usize,
     pub(crate) mode: Mode,
     /// If the call acquires two locks, its call number for the other lock.
-    pub(crate) with: Option<usize>,
+    pub(crate) paired_call: Option<usize>,
     /// Whether a hold limit applies. A lease that is lost to this limit expires instead of being
     /// released.
     pub(crate) limited: bool,
