@@ -14,9 +14,9 @@ pub(crate) fn wall_micros() -> u64 {
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Polls until `is` returns true. Returns false if `patience` elapses first.
-pub(crate) fn wait_until(patience: Duration, mut is: impl FnMut() -> bool) -> bool {
-    let end = now() + patience;
+/// Polls until `is` returns true. Returns false if `timeout` elapses first.
+pub(crate) fn wait_until(timeout: Duration, mut is: impl FnMut() -> bool) -> bool {
+    let end = now() + timeout;
     loop {
         if is() {
             return true;

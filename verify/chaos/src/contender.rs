@@ -50,14 +50,14 @@ pub(crate) struct StoreSetup<'a> {
     pub(crate) mutant: Option<Mutant>,
     pub(crate) over: &'a AtomicBool,
     pub(crate) begun: Instant,
-    /// The length of a turn, after which contenders move on to the next kinds of lock.
-    pub(crate) turn: Duration,
+    /// The length of a phase, after which contenders move on to the next kinds of lock.
+    pub(crate) phase_length: Duration,
 }
 
 /// How many recent logs to keep for debugging violations.
 const LOGS: usize = 200;
 /// How long the watchdog may take to stop a worker whose wrapper has exited.
-const WORKER_PATIENCE: Duration = Duration::from_secs(20);
+const WORKER_EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Exit codes of `leaselock run` after it loses its lease.
 const LOST: [i32; 2] = [120, 121];
 /// Exit code of `leaselock run` after a long store outage.
@@ -111,8 +111,8 @@ impl StoreSetup<'_> {
     /// Returns the kind of lock currently in `slot`. Each store is offset in the rotation, so
     /// stores use a given kind at different times.
     fn kind(&self, slot: usize) -> LockKind {
-        let turn = self.begun.elapsed().div_duration_f64(self.turn) as usize;
-        LockKind::in_turn(turn + self.number, slot)
+        let phase = self.begun.elapsed().div_duration_f64(self.phase_length) as usize;
+        LockKind::in_phase(phase + self.number, slot)
     }
 
     /// Runs the CLI repeatedly until the test ends.
@@ -164,8 +164,9 @@ impl StoreSetup<'_> {
             tally.violation(format!("{user} ended with {status}:\n{end}"));
         }
         tally.command_ended(&CommandLog::parse(&text));
-        if !self.store.wrapper_ended(user, section, WORKER_PATIENCE) {
-            let text = format!("the worker of {user} outlived its wrapper by {WORKER_PATIENCE:?}");
+        if !self.store.wrapper_ended(user, section, WORKER_EXIT_TIMEOUT) {
+            let text =
+                format!("the worker of {user} outlived its wrapper by {WORKER_EXIT_TIMEOUT:?}");
             tally.violation(text);
         }
         let worked = !status.success() || self.store.section(section).wrapper_succeeded(user);

@@ -1,7 +1,7 @@
 //! The kinds of lock that workers contend for. Each kind has its own critical section on each
 //! store.
 //!
-//! A store uses only two kinds at a time. The test is divided into *turns*, and moves on to the
+//! A store uses only two kinds at a time. The test is divided into *phases*, and moves on to the
 //! next pair in `ROTATION` after each.
 
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(crate) enum LockKind {
 const RETENTION: Duration = Duration::from_secs(2);
 /// The semaphore's total number of permits.
 const LIMIT: u32 = 2;
-/// The kinds that a store uses together in each turn. The plain lock appears in two turns.
+/// The kinds that a store uses together in each phase. The plain lock appears in two phases.
 const ROTATION: [[LockKind; 2]; 4] = [
     [LockKind::Lock, LockKind::Once],
     [LockKind::Fair, LockKind::RwLock],
@@ -47,13 +47,13 @@ impl LockKind {
     ];
     /// How many kinds are in use at the same time.
     pub(crate) const AT_ONCE: usize = ROTATION[0].len();
-    /// How many turns it takes to use every kind.
-    pub(crate) const TURNS: u32 = ROTATION.len() as u32;
+    /// How many phases it takes to use every kind.
+    pub(crate) const PHASES: u32 = ROTATION.len() as u32;
 
-    /// Returns the kind that `slot` uses in `turn`. `slot` must be less than
+    /// Returns the kind that `slot` uses in `phase`. `slot` must be less than
     /// [`AT_ONCE`](Self::AT_ONCE).
-    pub(crate) fn in_turn(turn: usize, slot: usize) -> Self {
-        ROTATION[turn % ROTATION.len()][slot]
+    pub(crate) fn in_phase(phase: usize, slot: usize) -> Self {
+        ROTATION[phase % ROTATION.len()][slot]
     }
 
     /// Returns the index of this kind's section.
@@ -151,8 +151,9 @@ mod tests {
     #[test]
     fn each_kind_has_a_turn_and_no_kind_has_two_slots() {
         let mut seen = Vec::new();
-        for turn in 0..LockKind::TURNS as usize {
-            let now: Vec<_> = (0..LockKind::AT_ONCE).map(|n| LockKind::in_turn(turn, n)).collect();
+        for phase in 0..LockKind::PHASES as usize {
+            let now: Vec<_> =
+                (0..LockKind::AT_ONCE).map(|n| LockKind::in_phase(phase, n)).collect();
             assert_ne!(now[0], now[1]);
             seen.extend(now);
         }

@@ -58,16 +58,16 @@ mod worker;
 
 /// Number of contenders per lock.
 const CONTENDERS: usize = 3;
-/// Maximum length of a turn, after which contenders move on to the next kinds of lock.
-const TURN: Duration = Duration::from_secs(20);
+/// Maximum length of a phase, after which contenders move on to the next kinds of lock.
+const MAX_PHASE_LENGTH: Duration = Duration::from_secs(20);
 /// The exit code that a shell reports for a process killed by Ctrl-C.
 const INTERRUPTED: u8 = 130;
 /// Maximum number of violations to print per store.
 const PRINTED: usize = 20;
 /// How long runs get to exit after SIGTERM before we kill them.
-const TERM_PATIENCE: Duration = Duration::from_secs(15);
+const TERM_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long runs get to exit after SIGKILL.
-const KILL_PATIENCE: Duration = Duration::from_secs(30);
+const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Kills, freezes and cuts off real processes on real stores, and checks mutual exclusion.
 #[derive(Debug, Parser)]
@@ -164,8 +164,8 @@ impl Chaos {
             backends.iter().map(|backend| Arc::new(StoreRun::new(*backend))).collect();
         let checker = Checker::start(stores.clone())?;
 
-        // Shorten the turns if necessary, so that even a short test uses every kind of lock.
-        let (begun, turn) = (clock::now(), TURN.min(time / LockKind::TURNS));
+        // Shorten the phases if necessary, so that even a short test uses every kind of lock.
+        let (begun, phase_length) = (clock::now(), MAX_PHASE_LENGTH.min(time / LockKind::PHASES));
         let mut setups = Vec::new();
         for (number, store) in stores.iter().enumerate() {
             let (network, url) = self.connect(store, &emulators, directory.path())?;
@@ -183,7 +183,7 @@ impl Chaos {
                 mutant: self.mutant,
                 over: &over,
                 begun,
-                turn,
+                phase_length,
             });
         }
         let names: Vec<_> = backends.iter().map(Backend::name).collect();
@@ -353,30 +353,30 @@ impl Chaos {
     }
 }
 
-/// Stops all runs with SIGTERM, escalating to SIGKILL after [`TERM_PATIENCE`]. Returns whether
+/// Stops all runs with SIGTERM, escalating to SIGKILL after [`TERM_TIMEOUT`]. Returns whether
 /// SIGTERM was enough.
 fn end_commands(setups: &[StoreSetup<'_>]) -> bool {
     for setup in setups {
         setup.over.store(true, Ordering::SeqCst);
     }
     let begun = clock::now();
-    let ended = clock::wait_until(TERM_PATIENCE + KILL_PATIENCE, || {
+    let ended = clock::wait_until(TERM_TIMEOUT + KILL_TIMEOUT, || {
         std::thread::sleep(Duration::from_millis(200));
-        let kill = begun.elapsed() > TERM_PATIENCE;
+        let kill = begun.elapsed() > TERM_TIMEOUT;
         let left: usize = setups.iter().map(|setup| setup.store.end_all(kill)).sum();
         setups[0].processes.orphans(false);
         left == 0
     });
-    ended && begun.elapsed() <= TERM_PATIENCE
+    ended && begun.elapsed() <= TERM_TIMEOUT
 }
 
 /// Kills any orphans that don't exit on their own, and returns a violation if there were any.
 fn end_orphans(processes: &ProcessTracker) -> Option<String> {
-    let patience = Duration::from_secs(10);
-    if clock::wait_until(patience, || processes.orphans(false).is_empty()) {
+    let timeout = Duration::from_secs(10);
+    if clock::wait_until(timeout, || processes.orphans(false).is_empty()) {
         return None;
     }
     let orphans = processes.orphans(true).join(", ");
-    clock::wait_until(patience, || processes.orphans(true).is_empty());
+    clock::wait_until(timeout, || processes.orphans(true).is_empty());
     Some(format!("orphans were left and had to be killed: {orphans}"))
 }

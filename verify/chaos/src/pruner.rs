@@ -1,7 +1,7 @@
 //! Pruners: processes that delete the records of unused locks.
 //!
 //! The kinds of lock are used in rotation, so each record is idle for a while. Two pruners start at
-//! the end of every turn, racing each other and the next turn's first contenders. Some are killed
+//! the end of every phase, racing each other and the next phase's first contenders. Some are killed
 //! or frozen partway through. The checker needs no special rules for this: tokens must keep
 //! increasing, and no holder may find its record deleted.
 //!
@@ -29,9 +29,9 @@ pub(crate) const AT_ONCE: usize = 2;
 /// 16 s. Otherwise, a create delayed by more than this age but less than ten minutes could lower
 /// the token counter.
 const AGE: Duration = Duration::from_secs(25);
-/// A test of this length has several turns that start with a record older than `AGE`.
+/// A test of this length has several phases that start with a record older than `AGE`.
 pub(crate) const ENOUGH_TIME: Duration = Duration::from_secs(150);
-/// A pruner starts up to this long before the turn ends, because it checks the store first.
+/// A pruner starts up to this long before the phase ends, because it checks the store first.
 const LEAD: Duration = Duration::from_secs(3);
 /// A pruner's exit code after a store outage.
 const UNAVAILABLE: u8 = 69;
@@ -69,12 +69,12 @@ impl PrunerProcess {
 }
 
 impl StoreSetup<'_> {
-    /// Runs a pruner at the end of each turn until the test ends.
+    /// Runs a pruner at the end of each phase until the test ends.
     pub(crate) fn prune(&self, seed: u64) {
         let mut rng = Rng::with_seed(seed);
         while !self.is_over() {
-            let turn = (self.begun.elapsed() + LEAD).div_duration_f64(self.turn) as u32;
-            let start = self.begun + self.turn * (turn + 1) - LEAD.mul_f64(rng.f64());
+            let phase = (self.begun.elapsed() + LEAD).div_duration_f64(self.phase_length) as u32;
+            let start = self.begun + self.phase_length * (phase + 1) - LEAD.mul_f64(rng.f64());
             if clock::wait_until(start.saturating_duration_since(clock::now()), || self.is_over()) {
                 return;
             }

@@ -225,7 +225,7 @@ impl Section {
             self.refuse_entry(user, (token, is_new), facts);
             return Verdict::Refused;
         }
-        if !self.make_room(user, (token, permits), facts) {
+        if !self.free_capacity(user, (token, permits), facts) {
             self.history.acquired(user, None);
             self.results.stale += 1;
             return Verdict::Refused;
@@ -284,7 +284,7 @@ impl Section {
     /// Frees capacity for a new worker by removing the earliest workers, and reports an overlap if
     /// they should have been gone by now but aren't. Returns false if the new worker is itself too
     /// late.
-    fn make_room(
+    fn free_capacity(
         &mut self,
         user: usize,
         (token, permits): (u64, u32),
@@ -299,7 +299,7 @@ impl Section {
             }
         }
         for (its_token, other) in others {
-            if self.has_room(permits) {
+            if self.has_capacity(permits) {
                 return true;
             }
             if its_token > token && facts.was_disturbed(user) {
@@ -314,7 +314,7 @@ impl Section {
                 self.replace(other);
             }
         }
-        if !self.has_room(permits) {
+        if !self.has_capacity(permits) {
             let inside = self.current();
             let inside =
                 inside.map(|(other, inside)| format!("{other} with token {}", inside.token));
@@ -334,7 +334,7 @@ impl Section {
     }
 
     /// Whether this many permits are free.
-    fn has_room(&self, permits: u32) -> bool {
+    fn has_capacity(&self, permits: u32) -> bool {
         let held: u64 = self.current().map(|(_, inside)| u64::from(inside.permits)).sum();
         held + u64::from(permits) <= u64::from(self.kind.limit())
     }

@@ -238,10 +238,10 @@ impl StoreRun {
         true
     }
 
-    /// Called when the wrapper has exited. Returns whether its worker also exits within `patience`.
-    pub(crate) fn wrapper_ended(&self, user: usize, section: usize, patience: Duration) -> bool {
+    /// Called when the wrapper has exited. Returns whether its worker also exits within `timeout`.
+    pub(crate) fn wrapper_ended(&self, user: usize, section: usize, timeout: Duration) -> bool {
         self.section(section).wrapper_ended(user);
-        let ended = clock::wait_until(patience, || {
+        let ended = clock::wait_until(timeout, || {
             self.runs().get(&user).and_then(|run| run.worker.as_ref()).is_none_or(Process::is_dead)
         });
         self.runs().remove(&user);
