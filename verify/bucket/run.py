@@ -40,11 +40,11 @@ DOLLARS_PER_REQUEST = 0.005 / 1000
 CROWD_SIZE = 16
 CHAOS_SECONDS = 75
 CONFORMANCE_TESTS_AT_ONCE = 4
-# A program counts as hung after TIME_LIMIT seconds, and then has TERM_PATIENCE seconds to exit after SIGTERM. Chaos
+# A program counts as hung after TIME_LIMIT seconds, and then has TERM_TIMEOUT seconds to exit after SIGTERM. Chaos
 # needs up to 65 s to stop its own processes. The cleanup ignores SIGTERM (see `clean`), so if it hangs, it's killed
-# after TIME_LIMIT + TERM_PATIENCE.
+# after TIME_LIMIT + TERM_TIMEOUT.
 TIME_LIMIT = 600
-TERM_PATIENCE = 70
+TERM_TIMEOUT = 70
 # The signals that end the test early.
 INTERRUPTIONS = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP)
 
@@ -355,7 +355,7 @@ class Program:
         for number in (signal.SIGTERM, signal.SIGKILL):
             if self.is_running():
                 os.killpg(self.process.pid, number)
-            deadline = time.monotonic() + TERM_PATIENCE
+            deadline = time.monotonic() + TERM_TIMEOUT
             while self.is_running() and time.monotonic() < deadline:
                 time.sleep(0.05)
 

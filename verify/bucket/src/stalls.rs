@@ -108,8 +108,8 @@ impl Samples {
         let attempt = async || (in_time(request()).await, sent.elapsed());
 
         let mut original = pin!(attempt());
-        let patience = self.median().unwrap_or(STALL) + MARGIN;
-        let ((result, took), copy) = match tokio::time::timeout(patience, &mut original).await {
+        let hedge_after = self.median().unwrap_or(STALL) + MARGIN;
+        let ((result, took), copy) = match tokio::time::timeout(hedge_after, &mut original).await {
             Ok(finished) => (finished, None),
             Err(_) if copies_left.get() == 0 => (original.await, None),
             Err(_) => {

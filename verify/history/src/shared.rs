@@ -18,7 +18,7 @@ use super::{Event, History, NotLinearizable, Operation, Outcome, describe};
 
 /// The span of one hold, as indices into the history's events.
 #[derive(Clone, Copy, Debug)]
-struct Stay {
+struct HoldSpan {
     user: usize,
     permits: u32,
     asked: usize,
@@ -41,23 +41,23 @@ impl History {
         limit: u32,
         permits: impl Fn(u64) -> u32,
     ) -> Result<(), NotLinearizable> {
-        let stays = self.stays(permits)?;
+        let spans = self.spans(permits)?;
         // Holders enter just before an event and leave just after one. On a tie, leaving sorts
         // first.
-        let mut turns: Vec<(usize, bool, u64)> = Vec::new();
+        let mut boundaries: Vec<(usize, bool, u64)> = Vec::new();
         let mut latest = usize::MAX;
-        for (token, stay) in stays.iter().rev() {
-            latest = latest.min(stay.told);
-            if latest <= stay.asked {
+        for (token, span) in spans.iter().rev() {
+            latest = latest.min(span.told);
+            if latest <= span.asked {
                 return Err(self.unexplained(latest));
             }
-            turns.push((latest * 2, true, *token));
-            turns.extend(stay.leaving.map(|leaving| (leaving * 2 + 2, false, *token)));
+            boundaries.push((latest * 2, true, *token));
+            boundaries.extend(span.leaving.map(|leaving| (leaving * 2 + 2, false, *token)));
         }
-        turns.sort_unstable();
+        boundaries.sort_unstable();
         let mut held = 0;
-        for (place, enters, token) in turns {
-            let permits = u64::from(stays[&token].permits);
+        for (place, enters, token) in boundaries {
+            let permits = u64::from(spans[&token].permits);
             if !enters {
                 held -= permits;
                 continue;
@@ -70,9 +70,12 @@ impl History {
         Ok(())
     }
 
-    fn stays(&self, permits: impl Fn(u64) -> u32) -> Result<BTreeMap<u64, Stay>, NotLinearizable> {
+    fn spans(
+        &self,
+        permits: impl Fn(u64) -> u32,
+    ) -> Result<BTreeMap<u64, HoldSpan>, NotLinearizable> {
         let mut asking = BTreeMap::new();
-        let mut stays: BTreeMap<u64, Stay> = BTreeMap::new();
+        let mut spans: BTreeMap<u64, HoldSpan> = BTreeMap::new();
         for (place, (user, event)) in self.events.iter().enumerate() {
             let user = *user;
             match *event {
@@ -81,24 +84,24 @@ impl History {
                 Event::Return(Outcome::Acquired(token)) => {
                     let asked = asking.remove(&user).expect("each result follows a call");
                     let permits = permits(token);
-                    let stay = Stay { user, permits, asked, told: place, leaving: None };
-                    if stays.insert(token, stay).is_some() {
+                    let span = HoldSpan { user, permits, asked, told: place, leaving: None };
+                    if spans.insert(token, span).is_some() {
                         return Err(self.unexplained(place));
                     }
                 }
                 Event::Call(Operation::Trust(token) | Operation::End(token)) => {
-                    let stay = stays.get_mut(&token).filter(|stay| stay.user == user);
-                    let Some(stay) = stay.filter(|stay| stay.leaving.is_none()) else {
+                    let span = spans.get_mut(&token).filter(|span| span.user == user);
+                    let Some(span) = span.filter(|span| span.leaving.is_none()) else {
                         return Err(self.unexplained(place));
                     };
                     if *event == Event::Call(Operation::End(token)) {
-                        stay.leaving = Some(place);
+                        span.leaving = Some(place);
                     }
                 }
                 Event::Return(Outcome::Trusted | Outcome::Ended) => {}
             }
         }
-        Ok(stays)
+        Ok(spans)
     }
 
     /// Builds an error from the last relevant events up to and including index `place`.
