@@ -1,4 +1,15 @@
 //! The checker's state for users' calls and guards, and for the sender of each write.
+//!
+//! The [*checker*](crate::checker) watches a simulated run and reports violations of the library's
+//! guarantees. It compares the writes that the store applies with what the library tells its users.
+//!
+//! A *user* is a simulated task that calls the library, as an application would. A process can run
+//! several users. The checker keeps a [`TrackedCall`] for each call that tries to acquire a lock,
+//! and a [`TrackedGuard`] for each guard that a user receives.
+//!
+//! An *incarnation* is one lifetime of a process, from a start until it crashes or shuts down. A
+//! restarted process keeps its process number, but gets a new incarnation number. A call records
+//! both, so the checker can tell that its caller is gone even after the process has restarted.
 
 use std::sync::Arc;
 use std::time::Duration;
