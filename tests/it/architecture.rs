@@ -115,6 +115,24 @@ fn offenders(folder: &str, words: &[&str], allowed: &[&str]) -> Vec<String> {
     offenders
 }
 
+/// Like [`offenders`], for `names` that the library or the protocol defines.
+///
+/// Panics if neither uses one of the `names` any more. After a rename, the rule would otherwise
+/// match nothing and pass forever.
+fn users_of(folder: &str, names: &[&str], allowed: &[&str]) -> Vec<String> {
+    for name in names {
+        let is_used = |crate_root| !offenders(crate_root, &[name], &[]).is_empty();
+        assert!(is_used("src") || is_used("crates/proto/src"), "{name} no longer exists");
+    }
+    offenders(folder, names, allowed)
+}
+
+#[test]
+#[should_panic(expected = "delete_everything( no longer exists")]
+fn rule_about_a_name_that_no_longer_exists_fails() {
+    users_of("src", &["delete_everything("], &[]);
+}
+
 /// Returns which of `packages` the package in `folder` depends on, including dev-dependencies.
 fn dependencies_among<'a>(folder: &str, packages: &[&'a str]) -> Vec<&'a str> {
     let manifest = read(&format!("{folder}/Cargo.toml"));
@@ -187,8 +205,8 @@ fn the_protocol_is_pure() {
 
 #[test]
 fn storage_does_not_decide_who_holds_a_lock() {
-    assert_eq!(offenders("src/storage", &["proto::protocol", "proto::machine"], &[]), [""; 0]);
-    assert_eq!(offenders("crates/proto/src/storage", &["crate::protocol"], &[]), [""; 0]);
+    assert_eq!(users_of("src/storage", &["proto::protocol", "proto::machine"], &[]), [""; 0]);
+    assert_eq!(users_of("crates/proto/src/storage", &["crate::protocol"], &[]), [""; 0]);
 }
 
 #[test]
@@ -218,7 +236,7 @@ fn only_storage_writes() {
 #[test]
 fn only_machines_write_records() {
     let allowed = ["src/driver/execute.rs", "src/storage/", "src/fencing/"];
-    assert_eq!(offenders("src", &[".compare_and_swap("], &allowed), [""; 0]);
+    assert_eq!(users_of("src", &[".compare_and_swap("], &allowed), [""; 0]);
 }
 
 /// An unconditional delete of a record could remove a holder's entry (hazard H59).
@@ -226,9 +244,9 @@ fn only_machines_write_records() {
 fn only_pruning_deletes_records_and_never_without_a_condition() {
     let allowed =
         ["src/storage/records/delete.rs", "src/storage/probes/delete.rs", "src/admin/prune/"];
-    assert_eq!(offenders("src", &["delete_if_unchanged("], &allowed), [""; 0]);
+    assert_eq!(users_of("src", &["delete_if_unchanged("], &allowed), [""; 0]);
     let plain = [".delete(", "delete_ticket(", "delete_best_effort("];
-    assert_eq!(offenders("src/admin/prune", &plain, &[]), [""; 0]);
+    assert_eq!(users_of("src/admin/prune", &plain, &[]), [""; 0]);
     let builds_a_deletion = ["(Method::DELETE", "_mut() = Method::DELETE"];
     assert_eq!(offenders("src", &builds_a_deletion, &["cloud/delete.rs"]), [""; 0]);
 }
@@ -267,7 +285,7 @@ fn variables_and_http_clients_have_one_source() {
     // Only the builder and our tests' raw client may read the process's environment. All other code
     // runs on behalf of an open store, and must use that store's variables.
     let openers = ["src/store.rs", "src/internals.rs"];
-    assert_eq!(offenders("src", &["Variables::of_process"], &openers), [""; 0]);
+    assert_eq!(users_of("src", &["Variables::of_process"], &openers), [""; 0]);
 
     // Unless configured explicitly, these look up the proxy and certificates in the process's
     // environment.
