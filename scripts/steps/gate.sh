@@ -89,6 +89,7 @@ documents() (
     scripts/docs/command_reference.py --check "$leaselock"
     scripts/docs/python_reference.py --check
     node_reference --check
+    pytest -q -p no:cacheprovider scripts/docs/test_markdown_blocks.py
     scripts/docs/check_pages.py --command "$leaselock"
 )
 
