@@ -17,6 +17,10 @@ site() (
     local check=(lychee --offline --include-fragments --no-progress)
     "${check[@]}" ./*.md 'docs/**/*.md' {python,node,verify,localstack,crates/*}/README.md \
         {cli,python,node}/ARCHITECTURE.md
+    # Error hints name pages and headings too.
+    git grep -ohE 'docs/[a-z/-]+\.md(#[a-z0-9_-]+)?' -- src crates cli/src python/{src,leaselock} node/{src,ts} |
+        sed 's|.*|- [link](../&)|' >target/links-in-code.md
+    "${check[@]}" target/links-in-code.md
     "${check[@]}" --root-dir "$PWD/target/site" --exclude-path '404.html|print.html|/rustdoc/' 'target/site/**/*.html'
 )
 
