@@ -455,7 +455,8 @@ impl RecordHandle {
     /// Refreshes an observer's own `snapshot` with a conditional read. This bypasses the machine,
     /// so that acquisitions and shutdowns don't have to wait for the read.
     pub(crate) async fn poll(&self, snapshot: &mut Snapshot, timeout: Duration) -> Result<()> {
-        let version = snapshot.version_for_conditional_read();
+        // An observer issues no tokens, so its snapshot may be of any age.
+        let version = snapshot.version_unless_corrupt();
         // Existing records are rarely deleted, so be stricter about a 404 for one that we've
         // already seen (hazard H30). A false 404 would make the observer report a free lock.
         let on_absence = if version.is_some() { OnAbsence::Act } else { OnAbsence::Report };

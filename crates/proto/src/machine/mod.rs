@@ -90,7 +90,6 @@ use crate::machine::retry::RetryState;
 pub use crate::machine::snapshot::Snapshot;
 use crate::machine::updates::{UpdateRequest, Updates};
 use crate::protocol::admission::queue::note_crowd;
-use crate::protocol::late_creation::MAX_DELAY;
 use crate::record::{HolderEntry, Kind, Mode, Record, Ticket};
 use crate::storage::{Read, RetryPolicy, WriteOutcome};
 use crate::types::backoff::THROTTLING_RETRY_TIMEOUT;
@@ -583,15 +582,9 @@ impl RecordMachine {
         }
         self.in_flight.on_read_sent(self.request_start(cx));
 
-        // After `MAX_DELAY`, the record may have been pruned and then recreated with the version
-        // that we remember, by a late duplicate of its creation. Only a full read shows that its
-        // counter is then too low (hazard H65). This doesn't protect a write that is sent without a
-        // read, and the boot clock may stop while a virtual machine is paused.
-        let may_have_returned = cx.now.boot.since(self.snapshot.last_seen()) >= MAX_DELAY;
         let if_none_match = match mode {
             ReadMode::Full => None,
-            ReadMode::IfChanged if may_have_returned => None,
-            ReadMode::IfChanged => self.snapshot.version_for_conditional_read().cloned(),
+            ReadMode::IfChanged => self.snapshot.version_for_conditional_read(cx.now.boot).cloned(),
         };
 
         // A proxy or captive portal can return a 404 in place of the store. Believing it would drop

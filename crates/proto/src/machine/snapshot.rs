@@ -127,11 +127,25 @@ impl Snapshot {
         self.version.as_ref()
     }
 
-    /// Returns the version to use in a conditional read.
+    /// Returns the version to use in a conditional read, or `None` if the read must be a full one.
     ///
-    /// Returns `None` for a corrupt object: the same bytes may have been rewritten under the same
-    /// ETag, and only a full read shows that.
-    pub fn version_for_conditional_read(&self) -> Option<&Version> {
+    /// A full read is needed for a [corrupt object](Self::version_unless_corrupt), and for a record
+    /// that we last saw at least [`late_creation::MAX_DELAY`] ago. That record may have been pruned
+    /// and then recreated with the version that we remember, by a late duplicate of its creation.
+    /// Only a full read shows that its counter is then too low (hazard H65).
+    ///
+    /// This doesn't protect a write that is sent without a read, and the boot clock may stop while
+    /// a virtual machine is paused.
+    pub fn version_for_conditional_read(&self, now: BootTime) -> Option<&Version> {
+        if now.since(self.last_seen) >= late_creation::MAX_DELAY {
+            return None;
+        }
+        self.version_unless_corrupt()
+    }
+
+    /// Returns the version, or `None` for a corrupt object. The same bytes may have been rewritten
+    /// under the same ETag, and only a full read shows that.
+    pub fn version_unless_corrupt(&self) -> Option<&Version> {
         match self.content {
             Content::Corrupt(_) => None,
             Content::Absent | Content::Valid(_) => self.version(),
