@@ -1285,23 +1285,24 @@ fn priority_ticket_stays_between_two_manual_renewals() {
     talk.expect_grant(guard);
 
     let renewal = talk.machine.submit(guard, LeaseOp::Renew(None)).unwrap();
-    let mut priority = None;
+    let mut has_priority_ticket = false;
+    let mut conflicts = 0;
     while !talk.events().iter().any(|it| matches!(it, Event::Reply(op, Err(_)) if *op == renewal)) {
+        conflicts += 1;
+        assert!(conflicts <= 1000, "the renewal never gives up");
         if talk.next_action().is_none() {
             talk.sleep_until_timeout();
             talk.expect_write();
         }
-        if priority.is_none()
-            && let Some(Action::OpenTicket(ticket)) = talk.next_action()
-        {
+        if !has_priority_ticket && let Some(Action::OpenTicket(ticket)) = talk.next_action() {
             talk.acknowledge_ticket(&ticket);
-            priority = Some(ticket);
+            has_priority_ticket = true;
         }
         let read = talk.read_of(&record);
         talk.respond(Response::Write(WriteOutcome::Conflict(read)));
     }
 
-    assert!(priority.is_some());
+    assert!(has_priority_ticket);
     talk.expect_no_action();
 }
 
