@@ -41,8 +41,8 @@ impl Store {
     /// Creates a query for the status of jobs.
     ///
     /// The query covers all jobs that run [once per period](Self::once_per), or just the jobs that
-    /// you name. It also detects a job that isn't being started at all, and so reports no errors of
-    /// its own.
+    /// you name. It also detects a job that isn't being started at all. Such a job has no errors of
+    /// its own to alert you.
     ///
     /// Requires the `schedule` feature.
     ///
@@ -127,7 +127,7 @@ impl Once {
     /// - [`NotHeld`](ErrorKind::NotHeld): the record still shows a run, even a crashed one. Or
     ///   there is nothing to erase: no result, failed attempts or period.
     /// - [`TokenMismatch`](ErrorKind::TokenMismatch): the result or last failure belongs to a
-    ///   different run from the one you specified.
+    ///   different run from the one you specified, or from the one that this call first read.
     /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the record is corrupt. A forced break
     ///   replaces it.
     /// - [`InvalidName`](ErrorKind::InvalidName): the key is a [batch](Store::each)'s own record.

@@ -165,7 +165,7 @@ impl Round {
         })
     }
 
-    /// Proposes the largest token that we know of. Each member then issues the next token, or
+    /// Proposes the largest token that we know of. Each free member then issues the next token, or
     /// refuses if it has already issued that one.
     fn propose(&self) {
         let reported = self.tally.floors();

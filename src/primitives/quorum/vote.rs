@@ -71,8 +71,8 @@ impl MemberVote {
         Self { target, config, id, round }
     }
 
-    /// Runs the pre-vote and reports its result. If the member is free, then waits for the
-    /// proposal, votes, and reports again.
+    /// Runs the pre-vote and reports its result. If the member is free, this goes on to wait for
+    /// the proposal, vote, and report again.
     pub(super) async fn run(
         mut self,
         mut proposal: watch::Receiver<Option<FencingToken>>,
