@@ -38,7 +38,7 @@ REFUSALS = {
     "allow_http=true": "`AWS_ALLOW_HTTP=true`",
     "name different profiles": "name different profiles",
     "Missing AccessKeyId": "without `AWS_ACCESS_KEY_ID`",
-    "expands no $NAME": "`$HOME`",
+    "does not expand $NAME": "`$HOME`",
     "whose format leaselock does not read": "`~/.boto`",
     "fips in its name": "`fips-us-east-1`",
     "a role needs a region with FIPS or dual stack": "with FIPS or IPv6, but without a region",

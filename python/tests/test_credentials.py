@@ -1279,7 +1279,7 @@ def test_connection_string_applies_to_its_own_account_only(serve, export):
     assert proxy.seen[-1].url == "https://other.blob.core.windows.net/lake/x.lock"
 
     export(AZURE_STORAGE_ACCOUNT="other")
-    with pytest.raises(leaselock.InvalidUrl, match="AZURE_STORAGE_CONNECTION_STRING is for another account"):
+    with pytest.raises(leaselock.InvalidUrl, match="AZURE_STORAGE_CONNECTION_STRING names a different account"):
         leaselock.open("az://lake")
 
 

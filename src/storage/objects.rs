@@ -258,8 +258,8 @@ impl ObjectWrite<'_> {
 /// Returns the error for content that needs padding but isn't allowed to be padded.
 fn not_json(path: &Path) -> Error {
     let message = format!(
-        "{path} was not changed: on this store leaselock has to add whitespace to it, which can \
-         damage anything but JSON objects and arrays"
+        "{path} was not changed: on this store leaselock has to pad the object with whitespace, \
+         which can damage anything but JSON objects and arrays"
     );
     Error::new(ErrorKind::InvalidOptions, message).with_hint(
         "write a JSON object or array, give the file a new name with `put_new`, or publish it \

@@ -175,7 +175,7 @@ fn obstacle_in_the_place_of_a_record_is_78() {
         let output = sandbox.output(&["run", lock, "--", "touch", "ran"]);
         assert_code(&output, 78);
         let text = stderr(&output);
-        assert!(text.contains("is in the way") && text.contains("move it"), "{text}");
+        assert!(text.contains("is in the way") && text.contains("move that path"), "{text}");
         assert!(!text.contains("waiting"), "{text}");
         assert!(!sandbox.file("ran").exists());
     }

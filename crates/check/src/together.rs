@@ -76,7 +76,7 @@ impl<E: Display> Check<'_, E> {
                 return Ok(other);
             }
             if self.store.now().0 >= end {
-                let advice = "If the other one reports the same, they see different stores";
+                let advice = "If the other process reports this too, the two see different stores";
                 return Err(Finding::new(Unclear, format!("no other process appeared. {advice}")));
             }
         }

@@ -237,8 +237,8 @@ impl DirectoryObject<'_> {
         }
         // Don't report damage or a deletion: the listing may be stale, and the object intact.
         Err(io::Error::other(
-            "the listed version is missing. A share may list old names for a minute. If this persists, the \
-             file is lost, or this client does not show symbolic links",
+            "the listed version is missing. A network share may list old names for a minute. If \
+             this persists, the file is lost, or this client does not show symbolic links",
         ))
     }
 
@@ -332,8 +332,8 @@ impl DirectoryObject<'_> {
             None if removed.is_err() => Err(refused),
             Some(observed) if observed.is_empty() => match removed {
                 Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
-                    let message =
-                        "it contains files that are not the store's, and block a new object";
+                    let message = "it contains files that do not belong to the store, which \
+                                   prevent creating the object";
                     Err(io::Error::new(io::ErrorKind::InvalidData, message))
                 }
                 removed => removed.map(|()| None),

@@ -38,7 +38,7 @@ impl Root {
         let (directory, name) =
             location.as_ref().rsplit_once('/').unwrap_or(("", location.as_ref()));
         if name.is_empty() {
-            return Err(illegal(location, "an object needs a name", create));
+            return Err(illegal(location, "the object's name is empty", create));
         }
         let directory = self.directory(file_system, location, directory, create)?;
         let object = directory.join(format!("{name}{OBJECT}"));

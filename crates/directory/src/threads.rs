@@ -85,7 +85,7 @@ pub(crate) type IsAwaited<'a> = &'a dyn Fn() -> bool;
 
 /// The error for an operation whose caller has stopped waiting. No user ever sees it.
 pub(crate) fn abandoned() -> Error {
-    generic("the caller no longer waits for this")
+    generic("the caller has cancelled the operation")
 }
 
 #[cfg(test)]

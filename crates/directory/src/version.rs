@@ -90,7 +90,7 @@ impl NewVersion {
         let head = Head { size: body.content_length() as u64, attributes: encode(attributes)? };
         let line = serde_json::to_string(&head).map_err(generic)? + "\n";
         if line.len() as u64 > LONGEST_HEAD {
-            return Err(Error::NotSupported { source: "attributes of more than 1 MiB".into() });
+            return Err(Error::NotSupported { source: "the attributes exceed 1 MiB".into() });
         }
         Ok(Self([line.into()].into_iter().chain(body).collect()))
     }

@@ -301,7 +301,7 @@ fn missing_permission(check: &str, denial: &Error) -> String {
              with \"access denied\" instead of \"not found\" for a lock that is new"
                 .to_owned()
         }
-        _ => format!("{general}. Read-only credentials are only enough to look at locks"),
+        _ => format!("{general}. Read-only credentials are only enough to inspect locks"),
     }
 }
 

@@ -294,7 +294,7 @@ pub(super) async fn save_proof(transport: &Transport, origin: &str, proof: &Proo
             if attempts_left > 0
                 && let Err(error) = old.replace(transport, origin, Some(&text), dialect).await
             {
-                tracing::debug!(?error, "the proof that the store is unfit was not written");
+                tracing::debug!(?error, "could not save the proof that the store is unfit");
             }
         }
         if attempts_left > 0 {
@@ -372,7 +372,7 @@ async fn pause(transport: &Transport) {
 
 fn warn_of_unrecorded_result(transport: &Transport) {
     let folder = transport.scratch_folder();
-    tracing::warn!(%folder, "the result of the check was not recorded");
+    tracing::warn!(%folder, "could not save the result of the store check");
 }
 
 /// Returns a one-line description of the location and server that `object` came from.

@@ -218,7 +218,7 @@ impl Claim<'_> {
             && found.body.checker.as_ref() == Some(&self.id)
             && let Err(error) = write(self.transport, found.version, change(found.body)).await
         {
-            tracing::debug!(?error, "the claim to check the store was not updated");
+            tracing::debug!(?error, "could not update the claim on the store check");
         }
     }
 }

@@ -65,7 +65,8 @@ impl SavedRaces {
             && !error.is_precondition_failure()
         {
             let key = self.key(transport);
-            tracing::warn!(%key, ?error, "the store's pass was not saved, so the next process repeats the whole check");
+            tracing::warn!(%key, ?error, "the store passed its check, but the result was not \
+                                          saved, so the next process repeats the whole check");
         }
     }
 

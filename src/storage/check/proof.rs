@@ -18,9 +18,9 @@ use crate::runtime::clock::WallTime;
 /// The first word of a serialised proof. A pass starts with a number instead.
 const MARK: &str = "unfit";
 
-const HINT: &str = "keep your locks in another store. Once this one is repaired, only `leaselock \
-     doctor --force` with the same URL and endpoint lifts the refusal, if it passes. If you use a \
-     library, get that command from the package leaselock-cli, or in Rust call \
+const HINT: &str = "keep your locks in another store. Once this store is repaired, run `leaselock \
+     doctor --force` with the same URL and endpoint: the store is refused until that check passes. \
+     If you use a library, get that command from the package leaselock-cli, or in Rust call \
      `Store::diagnose_after_repair`";
 
 /// What the check observed, and when. Serialised with the fields in declaration order:
@@ -73,7 +73,8 @@ impl Proof {
     /// Returns the error for callers that try to acquire a lock.
     pub(super) fn to_error(&self) -> Error {
         let message = format!(
-            "the store cannot hold locks, because at {} it accepted a write that it had to refuse ({})",
+            "the store cannot hold locks, because at {} it accepted a write that it should have \
+             refused ({})",
             self.date(),
             self.seen
         );
@@ -83,7 +84,7 @@ impl Proof {
     /// Returns the failed step that goes first in every report on this store.
     pub(super) fn to_finding(&self) -> Finding<Error> {
         let mut finding = Finding::from(Failure::Rejected(self.to_error()));
-        finding.seen = format!("that happened at {}", self.date());
+        finding.seen = format!("two writers won at {}", self.date());
         finding.check = "never let two writers win";
         finding.consequence = Some("two concurrent holders of one lock");
         finding
@@ -98,7 +99,7 @@ impl Proof {
             self.date()
         );
         let consequence = "two holders of one lock, if both are the same server and it was not \
-                           repaired. Jobs that reach the other one stay refused until `leaselock \
+                           repaired. Jobs that use the other address stay refused until `leaselock \
                            doctor --force` passes with their URL and endpoint";
         steps.add_warning(
             "have no proof against another address",
@@ -136,7 +137,7 @@ pub(super) fn report_lifting(
     let reason = if failures > 1 {
         "the store did not pass this check"
     } else if before == Some(proof) {
-        "the pass could not be written to .leaselock/"
+        "the passing result could not be written to .leaselock/"
     } else {
         "the proof was only found after this check had begun"
     };

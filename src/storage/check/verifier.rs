@@ -636,7 +636,9 @@ impl Verifier {
                 match cache::update(transport, origin, CacheUpdate::Remove, dialect).await {
                     Ok(Some(proof)) => self.results.lock().on_proof(KnownProof::Saved(proof)),
                     Ok(None) => {}
-                    Err(error) => tracing::warn!(%error, "the earlier pass was not removed"),
+                    Err(error) => {
+                        tracing::warn!(%error, "could not remove the earlier check result")
+                    }
                 }
             }
             Policy::OwnClient(saved) => saved.withdraw_pass(transport, None, dialect).await,
@@ -708,7 +710,7 @@ fn to_result(diagnosis: Steps) -> Result<()> {
     // An inconclusive step may be due to an outage, so give it an error kind that callers retry.
     let (kind, summary) = match finding.verdict {
         Verdict::Failed => (ErrorKind::UnfitStore, "the store cannot hold locks"),
-        _ => (ErrorKind::Unavailable, "the store gave its check too few clear responses"),
+        _ => (ErrorKind::Unavailable, "the store check got too few clear responses"),
     };
     Err(Error::new(kind, format!("{summary} ({}: {})", finding.check, finding.seen)))
 }

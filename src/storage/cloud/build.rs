@@ -110,7 +110,8 @@ pub(super) fn finish<C, K>(
     built.map_err(|error| {
         if with_causes(&error).contains(NO_ROOTS) {
             let hint =
-                "install the package ca-certificates, or set SSL_CERT_FILE to a file that has some";
+                "install the package ca-certificates, or set SSL_CERT_FILE to a file of root \
+                 certificates";
             return Error::new(ErrorKind::InvalidUrl, NO_ROOTS).with_hint(hint);
         }
 

@@ -62,7 +62,7 @@ impl StoreAddress {
         // `tenant:bucket`.
         let is_legal = |letter: char| letter.is_ascii_alphanumeric() || "-_.$:".contains(letter);
         if !bucket.chars().all(is_legal) || bucket.chars().all(|letter| letter == '.') {
-            return Err(refusal(url, "no bucket can have this name", hint));
+            return Err(refusal(url, "the bucket name is invalid", hint));
         }
 
         Ok(Self { server, bucket, prefix: prefix_in(url, path)? })
@@ -105,7 +105,7 @@ pub(super) fn parse_endpoint(url: &Url, endpoint: &str) -> Result<Url> {
     // The HTTP client doesn't send these to the server, but does write them to its trace log.
     if !endpoint.username().is_empty() || endpoint.password().is_some() {
         let hint = "remove them, and pass credentials as environment variables or options";
-        return Err(refusal(url, "its endpoint has a user or a password", hint));
+        return Err(refusal(url, "its endpoint contains a username or password", hint));
     }
     Ok(endpoint)
 }

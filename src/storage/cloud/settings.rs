@@ -348,7 +348,8 @@ fn clean_value(origin: &str, name: &str, value: &str) -> Result<String> {
         None => Ok(value.to_owned()),
         Some(fault) => {
             let message = format!("{origin} is invalid: {fault}");
-            Err(Error::new(ErrorKind::InvalidUrl, message).with_hint("correct it where it is set"))
+            Err(Error::new(ErrorKind::InvalidUrl, message)
+                .with_hint("correct the value of that setting"))
         }
     }
 }
@@ -403,7 +404,7 @@ fn why_unreadable(path: &str) -> Option<String> {
     if path.starts_with('/') && !path.contains(['{', '\n']) {
         return Some(format!("the file {path} cannot be read: {error}"));
     }
-    let advice = "to set a key itself, use GOOGLE_SERVICE_ACCOUNT_KEY";
+    let advice = "to pass the key instead of a path, use GOOGLE_SERVICE_ACCOUNT_KEY";
     Some(format!("it does not name a readable file ({error}); {advice}"))
 }
 
@@ -450,7 +451,7 @@ fn why_malformed(name: &str, value: &str) -> Option<String> {
         return Some("it must be a region such as eu-west-1".to_owned());
     }
     if name.ends_with("account_name") && !value.chars().all(is_legal) {
-        return Some("no account can have this name".to_owned());
+        return Some("it is not a valid account name".to_owned());
     }
     None
 }

@@ -19,7 +19,7 @@ use crate::storage::config::redact::{shown_location, shown_name};
 /// Fails if `path` isn't a valid object path.
 pub(in crate::storage) fn prefix_in(url: &Url, path: &str) -> Result<Path> {
     Path::from_url_path(path).map_err(|_| {
-        let fault = "its prefix must be UTF-8, without empty segments and control characters";
+        let fault = "its prefix must be UTF-8, without empty segments or control characters";
         invalid_url(url.as_str(), fault)
     })
 }
@@ -90,7 +90,7 @@ pub(in crate::storage) fn looks_like_azurite(url: &Url) -> bool {
 /// option's name, so what parses as the name is a secret that must not be logged.
 pub(in crate::storage) fn option_name(name: &str, value: &str) -> String {
     if value.is_empty() {
-        return "the one without a value".to_owned();
+        return "the option without a value".to_owned();
     }
     format!("{:?}", shown_name(name, value))
 }

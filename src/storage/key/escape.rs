@@ -46,9 +46,9 @@ pub fn escape(text: impl AsRef<[u8]>) -> Result<String> {
     let bytes = text.as_ref();
     if bytes.is_empty() {
         let message =
-            "the string to escape is empty, so all callers that lack it could share one name";
+            "the string to escape is empty, so unrelated callers could end up sharing one name";
         return Err(Error::new(ErrorKind::InvalidName, message)
-            .with_hint("check that the variable or field which it comes from is set"));
+            .with_hint("check that the variable or field that supplies the string is set"));
     }
 
     // Escape with `=` rather than `%`, because keys are percent-encoded on their way to the store.

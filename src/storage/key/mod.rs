@@ -71,7 +71,7 @@ pub fn key_of(kind: Kind, prefix: &Path, name: &str) -> Result<Path> {
 
     let refusal = |fault: String, hint: &str| {
         let what = match kind {
-            Kind::Once => "the key of work that is run once".to_owned(),
+            Kind::Once => "a key for `once`".to_owned(),
             kind => format!("the name of {}", kind.described()),
         };
         let message = format!("{:?} cannot be {what}: {fault}", shorten(name));
@@ -336,8 +336,8 @@ fn segment_fault(segment: &str) -> Option<String> {
     // This also keeps users out of `SCRATCH`.
     if segment.starts_with('.') {
         return Some(format!(
-            "the part {segment:?} begins with a dot; \".\", \"..\" and hidden names are not the \
-             same thing on every store"
+            "the part {segment:?} begins with a dot; \".\", \"..\" and hidden names are not \
+             portable between stores"
         ));
     }
     // The store sees only the encoded form, in which a backslash is harmless.

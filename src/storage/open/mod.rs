@@ -234,7 +234,7 @@ fn reject_misleading(text: &str, url: &Url) -> Result<()> {
     // in `lang=C#`, is rejected too. Don't quote it in the error, since it may be the tail of a
     // secret.
     if url.fragment().is_some() {
-        let fault = "it continues with a #, which begins a URL fragment";
+        let fault = "it is followed by a #, which begins a URL fragment";
         return Err(invalid_url(text, fault).with_hint(
             "write each # as %23; the libraries also have the option `prefix`, which is used as written",
         ));
@@ -267,7 +267,7 @@ fn reject_joined_options(options: &OpenOptions) -> Result<()> {
         if redact::has_swallowed_secret(name, value) {
             let option = option_name(name, value);
             let message = format!("the store option {option} has a secret option within its value");
-            let hint = "pass each option by itself, and in a URL write & between them";
+            let hint = "pass each option separately; in a URL, separate options with &";
             return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(hint));
         }
     }
@@ -475,7 +475,8 @@ fn full_prefix(from_url: &Path, options: &OpenOptions) -> Result<Path> {
     let below = options.prefix.as_deref().unwrap_or_default();
     if redact::has_option(below) {
         let message = "the prefix has a store option in it, which may be a secret";
-        return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint("pass that as an option"));
+        return Err(Error::new(ErrorKind::InvalidUrl, message)
+            .with_hint("remove the option from the prefix, and pass it separately"));
     }
     let below = Path::parse(below).map_err(|error| {
         Error::new(ErrorKind::InvalidUrl, "the prefix is not a valid path").caused_by(error)

@@ -68,7 +68,7 @@ impl RecordStore {
         let unfit = match self.check_conditional_delete().await {
             Ok(()) => None,
             Err(fault) if fault.kind() == ErrorKind::UnfitStore => {
-                let message = "this store cannot delete records safely, so they all stay";
+                let message = "this store cannot delete records safely, so none are deleted";
                 let unfit =
                     Error::new(ErrorKind::UnfitStore, message).with_hint(INSTEAD_OF_PRUNING);
                 Some(unfit.caused_by(fault))
@@ -93,7 +93,9 @@ impl RecordStore {
         if self.transport.has_conditional_delete() {
             let step = "races of an update and a delete";
             match &checked {
-                Ok(()) => steps.add_pass(step, "never both won", took),
+                Ok(()) => {
+                    steps.add_pass(step, "the update and the delete never both succeeded", took)
+                }
                 Err(fault) => {
                     steps.add_warning(step, fault.to_string(), "prune deletes no records", took);
                 }

@@ -131,7 +131,7 @@ impl RecordStore {
         }
 
         let Some(written) = last_modified(&object.meta) else {
-            return Err(unfit("the store does not say when an object was written"));
+            return Err(unfit("the store does not report when an object was written"));
         };
         let Some(response) = &object.response else {
             let now = self.fetch_time(CHECK_REQUEST_TIMEOUT).await;

@@ -74,7 +74,7 @@ pub(super) async fn encode(
     check_counter(key, record.token)?;
 
     let unreadable = |error: RecordError| {
-        let message = format!("{key} was not changed: no process could read the new record");
+        let message = format!("{key} was not changed: the new record would be unreadable");
         Error::new(ErrorKind::InvalidOptions, message).caused_by(error)
     };
     let body = record.encode().map_err(unreadable)?;
@@ -98,12 +98,12 @@ pub(crate) fn check_counter(key: &Path, counter: FencingToken) -> Result<()> {
         return Ok(());
     }
     let message = format!(
-        "{key} has no token left for another holder: its counter is at the end of the range, \
-         probably because another program changed the record"
+        "{key} has run out of fencing tokens: its counter is at the end of the range, probably \
+         because another program changed the record"
     );
     let hint = format!(
         "use another name, or delete {key}: new tokens then start from the store's time, and \
-         storage refuses them if it has seen a larger one"
+         fenced storage rejects them if it has seen a larger token"
     );
     Err(Error::new(ErrorKind::UnreadableRecord, message).with_hint(hint))
 }

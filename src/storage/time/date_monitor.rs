@@ -103,7 +103,8 @@ impl DateMonitor {
                     tracing::warn!(
                         apart_us = common.low - common.high,
                         "the store's dates contradict each other: ignoring its clock for an hour, \
-                         so takeovers are slower, no retention ends and nothing is pruned"
+                         so takeovers are slower, retention periods do not end, and nothing is \
+                         pruned"
                     );
                 }
                 // Start over from the new date. If this was a one-off clock adjustment, later dates

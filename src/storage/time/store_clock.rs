@@ -154,7 +154,7 @@ async fn directory_time(
     match clock::timeout(&**transport.clock(), timeout, directory.store_time()).await {
         Ok(Ok(time)) => Some(WallTime::from_micros(time.timestamp_micros())),
         Ok(Err(error)) => {
-            tracing::debug!(%error, "no time of the store");
+            tracing::debug!(%error, "could not read the store's time");
             None
         }
         Err(_timed_out) => None,
@@ -193,7 +193,7 @@ pub(in crate::storage) async fn probe(
         (Err(error), Err(_)) | (Ok(_), Err(error)) => return Err(error.into_error(&key)),
     };
     let written_at = last_modified(&object.meta).ok_or_else(|| {
-        Error::new(ErrorKind::Unavailable, "the store does not say when an object was written")
+        Error::new(ErrorKind::Unavailable, "the store does not report when an object was written")
     })?;
 
     // The in-memory store has a zero margin but still rounds its dates down, so the upper bound

@@ -231,7 +231,7 @@ const KNOWN_ERRORS: &[KnownError] = &[
         // This does resolve itself, but takes longer than any caller waits out an outage.
         retry_class: RetryClass::Permanent(PermissionDenied),
         message: "the object is being restored from an archive tier",
-        hint: "try again when that is done, which can take hours",
+        hint: "try again once the object is restored, which can take hours",
     },
     KnownError {
         matchers: &[
@@ -266,14 +266,14 @@ const KNOWN_ERRORS: &[KnownError] = &[
         matchers: &[(Azure, Codes(&["LeaseIdMissing"]))],
         retry_class: RetryClass::Permanent(PermissionDenied),
         message: "another tool holds an Azure lease on the blob, so nothing else can write it",
-        hint: "release it with that tool, or with `az storage blob lease break`",
+        hint: "release the Azure lease with that tool, or with `az storage blob lease break`",
     },
     KnownError {
         matchers: &[(Azure, Codes(&["BlobOperationNotSupported", "InvalidBlobType"]))],
         retry_class: RetryClass::Permanent(PermissionDenied),
         message: "the store cannot write this blob as a block blob",
-        hint: "if another tool has made it, such as a Data Lake client, use another name or \
-               prefix; otherwise use an account that supports block blobs",
+        hint: "if the blob was created by another tool, such as a Data Lake client, use another \
+               name or prefix; otherwise use an account that supports block blobs",
     },
     KnownError {
         matchers: &[
@@ -302,7 +302,7 @@ const KNOWN_ERRORS: &[KnownError] = &[
             ),
         ],
         retry_class: RetryClass::Permanent(InvalidName),
-        message: "the store cannot have an object of this name",
+        message: "the store does not allow this object name",
         hint: "use a shorter or simpler name, which is not also the name of a directory",
     },
     // Bucket and account errors.
@@ -319,9 +319,10 @@ const KNOWN_ERRORS: &[KnownError] = &[
     KnownError {
         matchers: &[(Azure, Codes(&["ResourceNotFound", "InvalidUri"]))],
         retry_class: RetryClass::Permanent(StoreNotFound),
-        message: "the server finds no such account or container",
-        hint: "check both names, the endpoint and the credentials; Azurite's endpoint ends with the \
-               account's name, and under a host name with dots it needs --disableProductStyleUrl",
+        message: "the account or container was not found",
+        hint: "check the account and container names, the endpoint and the credentials; Azurite's \
+               endpoint ends with the account's name, and under a host name with dots it needs \
+               --disableProductStyleUrl",
     },
     KnownError {
         matchers: &[
@@ -392,7 +393,7 @@ const KNOWN_ERRORS: &[KnownError] = &[
         ],
         retry_class: RetryClass::Permanent(PermissionDenied),
         message: "the credentials have expired, or are not valid yet",
-        hint: "log in again, or set new ones",
+        hint: "log in again, or set new credentials",
     },
     KnownError {
         matchers: &[(S3, Codes(&["InvalidToken"])), (Minio, Codes(&["InvalidTokenId"]))],
@@ -478,8 +479,8 @@ const KNOWN_ERRORS: &[KnownError] = &[
         matchers: &[(Alibaba, Codes(&["SecondLevelDomainForbidden"]))],
         retry_class: RetryClass::Permanent(InvalidUrl),
         message: "the store requires virtual-hosted-style requests, with the bucket in the host name",
-        hint: "set the option aws_virtual_hosted_style_request=true, and then ask `leaselock \
-               doctor` whether this store can hold locks",
+        hint: "set the option aws_virtual_hosted_style_request=true, and then run `leaselock \
+               doctor` to check whether this store can hold locks",
     },
     KnownError {
         matchers: &[
@@ -544,7 +545,7 @@ const KNOWN_ERRORS: &[KnownError] = &[
         ],
         retry_class: RetryClass::Permanent(UnfitStore),
         message: "the store does not support a request that locks need",
-        hint: "`leaselock doctor` shows what a store can do",
+        hint: "run `leaselock doctor` to see what this store supports",
     },
     KnownError {
         matchers: &[

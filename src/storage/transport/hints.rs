@@ -98,7 +98,10 @@ fn explain_directory_error(error: &DirectoryError) -> Error {
             let url = url.map_or("URL".into(), |url| url.as_str().replace('\'', "%27"));
             let create =
                 format!("run `leaselock --store '{url}' init`, or set the option create=true");
-            let hint = format!("if it belongs to a share, mount that. To create it, {create}");
+            let hint = format!(
+                "if the directory is on a network share, mount the share. To create the \
+                 directory, {create}"
+            );
             explained(StoreNotFound, &hint)
         }
         DirectoryError::MountedBucket(..) => {
@@ -111,15 +114,15 @@ fn explain_directory_error(error: &DirectoryError) -> Error {
             explained(OutsideRoot, "remove the link, or name the real directory")
         }
         DirectoryError::Obstacle(_) => {
-            explained(UnreadableRecord, "move it out of the store's directory")
+            explained(UnreadableRecord, "move that path out of the store's directory")
         }
         DirectoryError::Damaged(..) => explained(
             UnreadableRecord,
-            "stop all processes that use it before you change anything there",
+            "stop all processes that use the store before you repair it",
         ),
         // Omit the key. The caller adds it to the message, and it may be very long.
         DirectoryError::IllegalKey(_, reason) => {
-            let message = "a directory store cannot have an object of this name";
+            let message = "a directory store does not allow this object name";
             let hint = "use another name; in a file name, each non-ASCII byte and each character \
                         such as % or # takes three bytes";
             Error::new(InvalidName, message).with_hint(hint).caused_by(reason.clone())
@@ -159,8 +162,8 @@ fn explain_io_error(error: &io::Error) -> Option<Error> {
         (io::ErrorKind::PermissionDenied, _) => (
             PermissionDenied,
             "this user has no permission in the store's directory",
-            "allow this user to read, write and search it and all directories in it; \
-             see `ls -la` and `id`",
+            "allow this user to read, write and search the directory and its subdirectories; see \
+             `ls -la` and `id`",
         ),
         (io::ErrorKind::StaleNetworkFileHandle, _) => {
             (Unavailable, "the network file system has lost the directory", "mount it again")
@@ -178,7 +181,7 @@ fn explain_io_error(error: &io::Error) -> Option<Error> {
 /// Returns the explanation for a process that has run out of file descriptors.
 fn too_many_open_files() -> Error {
     let message = match platform::max_open_files() {
-        Some(limit) => format!("too many files are open: this process may have {limit}"),
+        Some(limit) => format!("too many files are open: this process's limit is {limit}"),
         None => "too many files are open".to_owned(),
     };
     let hint = "each file and each connection needs a file descriptor: close some, or raise the \
@@ -206,10 +209,9 @@ pub(in crate::storage) fn wrong_region(region: &str) -> Option<Error> {
 pub(in crate::storage) fn missing_bucket(body: &str) -> Error {
     let answer = io::Error::other(body);
     let explanation = explain_response(&answer).unwrap_or_else(|| {
-        Error::new(ErrorKind::StoreNotFound, "the server finds no bucket at this address")
-            .with_hint(
-                "check the bucket name, and the path of the endpoint, which must not contain it",
-            )
+        Error::new(ErrorKind::StoreNotFound, "no bucket was found at this address").with_hint(
+            "check the bucket name, and that the path of the endpoint does not include the bucket",
+        )
     });
     explanation.caused_by(format!("404 {}", ErrorText::of(&answer).gist().unwrap_or_default()))
 }
@@ -258,7 +260,8 @@ fn explain_no_connection(error: &NoConnection) -> Error {
     } else if says(&["Too many open files", "No file descriptors available"]) {
         return too_many_open_files();
     } else if says(&["CaUsedAsEndEntity"]) {
-        let hint = "make one with `openssl req -x509 -addext basicConstraints=critical,CA:FALSE`";
+        let hint = "create a server certificate with `openssl req -x509 -addext \
+                    basicConstraints=critical,CA:FALSE`";
         (address_error, format!("the TLS certificate of {store} is a CA certificate"), hint)
     } else if says(&["certificate", "CertExpired", "UnknownIssuer"]) {
         let hint = "check the store's host name and this host's clock; for a private store, set \
@@ -268,7 +271,7 @@ fn explain_no_connection(error: &NoConnection) -> Error {
         let hint = "use http:// in the endpoint, with the option allow_http=true, or another port";
         (address_error, format!("{store} does not speak TLS"), hint)
     } else if proxy.is_some() && says(&["unsupported scheme"]) {
-        let message = "the option proxy_url names no proxy that leaselock can use".to_owned();
+        let message = "the option proxy_url is not a proxy URL that leaselock can use".to_owned();
         (
             ErrorKind::InvalidUrl,
             message,
@@ -276,14 +279,14 @@ fn explain_no_connection(error: &NoConnection) -> Error {
         )
     } else if let Some(proxy) = proxy {
         let message = if says(&["tunnel error: unsuccessful"]) {
-            format!("the proxy {proxy} does not connect to {store}")
+            format!("the proxy {proxy} did not open a tunnel to {store}")
         } else if says(&["proxy authorization required"]) {
             format!("the proxy {proxy} requires a username and password")
         } else {
             format!("the proxy {proxy} cannot be reached for a request to {store}")
         };
-        let hint = "check HTTP_PROXY, HTTPS_PROXY and the option proxy_url; list hosts without a \
-                    proxy in NO_PROXY";
+        let hint = "check HTTP_PROXY, HTTPS_PROXY and the option proxy_url; list hosts that need \
+                    no proxy in NO_PROXY";
         (ErrorKind::Unavailable, message, hint)
     } else if says(platform::UNKNOWN_HOST) {
         let hint = "check the endpoint, the region and the account name for typos";
@@ -292,10 +295,11 @@ fn explain_no_connection(error: &NoConnection) -> Error {
         let hint = platform::RESOLVER_HINT;
         (ErrorKind::Unavailable, format!("the host name of {store} cannot be resolved"), hint)
     } else if says(&[platform::CONNECTION_REFUSED]) {
-        let hint = "is the store running, and is the port right?";
+        let hint = "check that the store is running and that the port is correct";
         (ErrorKind::Unavailable, format!("no connection to {store}: nothing listens there"), hint)
     } else {
-        let hint = "can this host reach it? Check for a firewall, a VPN or a proxy in between";
+        let hint = "check that this host can reach the store, and look for a firewall, a VPN or a \
+                    proxy in between";
         (ErrorKind::Unavailable, format!("no connection to {store}"), hint)
     };
     Error::new(kind, message).with_hint(hint)
@@ -377,7 +381,7 @@ mod tests {
         let error =
             no_connection(&format!("tcp open error: {}", io::Error::from_raw_os_error(24)), true);
         let limit = platform::max_open_files().unwrap();
-        assert!(error.message().ends_with(&format!("may have {limit}")), "{error}");
+        assert!(error.message().ends_with(&format!("limit is {limit}")), "{error}");
         assert!(error.hint().unwrap().contains("ulimit -n"));
     }
 

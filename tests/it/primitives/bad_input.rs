@@ -31,7 +31,7 @@ async fn each_invalid_url_has_a_specific_error() {
         ("${STORE}/locks", "no shell has expanded"),
         ("s3://bucket/p&aws_region=r", "write a ? before the first option"),
         ("s3://id:/secret@bucket/p", "seems to have a password"),
-        ("s3://bucket?aws_profile=p?aws_session_token=t", "write & between them"),
+        ("s3://bucket?aws_profile=p?aws_session_token=t", "separate options with &"),
     ];
     for (url, expected) in cases {
         let error = fails_to_open(url).await;

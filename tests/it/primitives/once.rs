@@ -788,6 +788,6 @@ async fn invalid_retentions_and_keys_are_refused() {
     }
     let error = store.once("a.lock/b").try_start().await.expect_err("a folder");
     assert_eq!(error.kind(), ErrorKind::InvalidName);
-    assert!(error.message().contains("key of work that is run once"), "{error}");
+    assert!(error.message().contains("a key for `once`"), "{error}");
     assert_eq!(state(&store.once("x")).await, LockState::Absent);
 }

@@ -253,7 +253,7 @@ async fn spelling_that_could_mean_two_places_is_refused() {
         ("gs://lake/prod?base_url=https://lake.storage.googleapis.com", "twice"),
         ("s3://lake?endpoint=http://one.test&aws_endpoint=http://two.test", "contradict"),
         ("https://s3.amazonaws.com/lake?region=cn-north-1", "a different AWS partition"),
-        ("az://lake?account_name=team&connection_string=AccountName=other", "another account"),
+        ("az://lake?account_name=team&connection_string=AccountName=other", "different account"),
         ("az://lake?use_emulator=true&endpoint=http://store.test/team", "emulator"),
     ] {
         match builder(&proxy, url).open().await {
@@ -345,8 +345,8 @@ async fn user_or_password_in_an_endpoint_is_refused_and_not_shown() {
             };
 
             let text = format!("{error:#} {error:?}");
-            let is_refused =
-                error.kind() == ErrorKind::InvalidUrl && text.contains("has a user or a password");
+            let is_refused = error.kind() == ErrorKind::InvalidUrl
+                && text.contains("contains a username or password");
             if !is_refused || text.contains("hush") {
                 faults.push(format!("{variable}, {user}: {error:?}"));
             }

@@ -232,7 +232,7 @@ impl AwsSources {
                 return Err(disappeared(profile, source));
             }
         }
-        Err(Error::config_invalid("no source has credentials"))
+        Err(Error::config_invalid("no credential source provided credentials"))
     }
 
     /// Fetches credentials from `source`, or returns `None` if it isn't configured. Each web
@@ -421,7 +421,10 @@ impl AwsSources {
         let words = profile::command_words(command).unwrap_or_default();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let Some((program, arguments)) = words.split_first() else {
-            return Err(fault(profile, "has a credential_process that is empty or lacks a quote"));
+            return Err(fault(
+                profile,
+                "has a credential_process that is empty or has an unclosed quote",
+            ));
         };
         let output = self.context.command_execute(program, arguments).await?;
 

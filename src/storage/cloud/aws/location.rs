@@ -240,7 +240,7 @@ impl<'a> S3Url<'a> {
 
         if !is_cloudflare_account(host) {
             let hint = "write s3://BUCKET/PREFIX, with the server in the option aws_endpoint";
-            return Err(refusal(url, "its host does not show where the bucket's name is", hint));
+            return Err(refusal(url, "the bucket name cannot be determined from its host", hint));
         }
 
         // Cloudflare has no regions, and expects requests to be signed for the region `auto`.
@@ -343,8 +343,8 @@ fn host_has_bucket(
     // `locks.example.com` could be the bucket `locks`, or a server that happens to have that name.
     // A wrong guess would name the bucket twice or not at all, so the user has to tell us.
     let Some(style) = configured_style else {
-        let fault = "the host of its endpoint begins with the bucket's name, and may or may not \
-                     mean the bucket";
+        let fault = "the host of its endpoint begins with the bucket's name, so the addressing \
+                     style is ambiguous";
         let hint = "set aws_virtual_hosted_style_request to true if that host is the bucket, and \
                     to false if it is the server";
         return Err(refusal(url, fault, hint));

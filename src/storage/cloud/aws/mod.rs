@@ -234,11 +234,12 @@ fn reject_options_of_web_identity(settings: &Settings<AmazonS3ConfigKey>) -> Res
         if settings.is_option(name) && settings.contains(name) {
             let message = format!(
                 "the store option {name} would be ignored, because it only applies to a web \
-                 identity, and there is none or other credentials come first"
+                 identity, and none is configured or other credentials take precedence"
             );
-            let hint = "to assume a role with other credentials, choose a profile with role_arn by the \
-                        option aws_profile, or pass a function that returns the role's credentials \
-                        (credential_provider in Python, credentials in Node.js and Rust)";
+            let hint = "to assume a role with other credentials, choose a profile with role_arn \
+                        using the option aws_profile, or pass a function that returns the role's \
+                        credentials (credential_provider in Python, credentials in Node.js and \
+                        Rust)";
             return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(hint));
         }
     }

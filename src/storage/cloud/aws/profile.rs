@@ -280,7 +280,9 @@ fn file_path(variables: &Variables, name: &str, default: &str) -> Result<Option<
         && (has_variable || path.to_string_lossy().starts_with('~'))
         && !path.exists()
     {
-        return Err(format!("leaselock expands no $NAME or ~USER in {name}: write the full path"));
+        return Err(format!(
+            "leaselock does not expand $NAME or ~USER in {name}: write the full path"
+        ));
     }
     Ok(path)
 }

@@ -119,7 +119,7 @@ impl TokenService {
         let mut fault = match (answer.result, answer.error) {
             (Some(result), _) => return Ok(result.credentials.into()),
             (None, Some(StsError { code, message })) => format!("{code}: {message}"),
-            (None, None) => format!("its response with status {} has none", response.status()),
+            (None, None) => format!("the response had status {}", response.status()),
         };
         if let AuthMethod::WebIdentity(token) = auth_method {
             fault = fault.replace(*token, "…");

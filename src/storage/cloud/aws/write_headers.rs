@@ -45,7 +45,7 @@ pub(super) fn take_options(options: &mut BTreeMap<String, String>) -> Result<Hea
         }
         let Some(value) = HeaderValue::from_str(value).ok().filter(|_| value.is_ascii()) else {
             let message = format!("the store option {option} is invalid");
-            let hint = "write it on one line, in ASCII";
+            let hint = "write the value on one line, in ASCII";
             return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(hint));
         };
         headers.insert(header, value);

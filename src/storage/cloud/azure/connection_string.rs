@@ -79,7 +79,8 @@ pub(super) fn apply(
             // Neither takes precedence. If we picked one, two processes could end up using
             // different records.
             _ => {
-                let message = format!("{origin} is for another account than the URL or {ACCOUNT}");
+                let message =
+                    format!("{origin} names a different account than the URL or {ACCOUNT}");
                 return Err(
                     Error::new(ErrorKind::InvalidUrl, message).with_hint("remove one of them")
                 );

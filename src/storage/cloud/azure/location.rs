@@ -152,7 +152,7 @@ fn container_and_path<'a>(
     // `StoreAddress::new` percent-decodes the name but the builder doesn't, so we'd validate and
     // identify one container while sending requests to another.
     if container.contains('%') {
-        let hint = "write the container's name as it is";
+        let hint = "write the container's name without percent-encoding";
         return Err(refusal(url, "the container's name has a percent sign", hint));
     }
     Ok((container, path))

@@ -50,8 +50,8 @@ const SILENT_RETRIES: u32 = 2;
 /// short because a holder can't renew its lease until it has new credentials.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(2);
 
-const OUTAGE_HELP: &str = "try again later; if this persists, check that this host can reach that \
-     service, and that not too many processes call it concurrently";
+const OUTAGE_HELP: &str = "try again later; if this persists, check that this host can reach the \
+     credential service, and that not too many processes call it concurrently";
 
 /// An in-memory cache in front of a credential source.
 pub(in crate::storage::cloud) struct CachedCredentials<C> {
@@ -125,7 +125,8 @@ impl<C: PartialEq + Send + Sync + 'static> CachedCredentials<C> {
         match &state.failure {
             Some(error) if error.kind() == ErrorKind::Unavailable => Err(wrap(error.clone())),
             Some(error) => {
-                let message = "the store refuses the last credentials, and there are no new ones";
+                let message =
+                    "the store rejected the cached credentials, and they could not be refreshed";
                 let refusal = Error::new(ErrorKind::PermissionDenied, message);
                 let refusal = refusal.with_hint(error.hint().unwrap_or(self.fetcher.help));
                 // Not `Generic`, which would leave it ambiguous whether the request was applied.
@@ -212,7 +213,7 @@ impl<C: PartialEq> Fetcher<C> {
 
             if self.state.lock().last.is_some() {
                 let reason = error.without_hint();
-                tracing::warn!(%reason, "no new credentials: using the last ones");
+                tracing::warn!(%reason, "could not refresh the credentials: using the cached ones");
             }
             let retry_at = self.state.lock().on_failure(error, self.clock.now().boot);
             match retry_at {

@@ -45,9 +45,9 @@ impl FromSecret for object_store::azure::AzureCredential {
             Secret::AzureAccountKey(key) => AzureAccessKey::try_new(&key)
                 .map(Self::AccessKey)
                 .map_err(|_| "the account key is not in Base64".to_owned()),
-            Secret::AzureSignature(query) => split_sas(&query)
-                .map(Self::SASToken)
-                .map_err(|_| "the shared access signature is not like sv=…&sig=…".to_owned()),
+            Secret::AzureSignature(query) => split_sas(&query).map(Self::SASToken).map_err(|_| {
+                "the shared access signature does not have the form sv=…&sig=…".to_owned()
+            }),
             Secret::AwsKeys { .. } => Err(for_another_cloud(
                 "a bearer token, an account key or a shared access signature",
             )),
@@ -66,7 +66,10 @@ impl FromSecret for object_store::gcp::GcpCredential {
 }
 
 fn for_another_cloud(needed: &str) -> String {
-    format!("the credential provider returned none for this kind of store, which needs {needed}")
+    format!(
+        "the credential provider returned no credentials for this kind of store, which needs \
+         {needed}"
+    )
 }
 
 /// Rejects text that can't be sent in a header, such as a token read from a file with its trailing

@@ -208,7 +208,7 @@ impl CredentialClient {
         // The HTTP client doesn't send a URL's username and password to the service, but does write
         // them to its trace log.
         if request.uri().authority().is_some_and(|server| server.as_str().contains('@')) {
-            let message = "the endpoint of the credential service has a user or a password";
+            let message = "the endpoint of the credential service contains a username or password";
             let hint = "remove them, because they are never sent";
             return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(hint));
         }

@@ -74,7 +74,9 @@ impl Source<GcpCredential> for TokenExchange {
 
         // The file is reread on every fetch, so it may have been replaced by a key file.
         let Some(token) = found.and_then(|found| found.token) else {
-            return Err(format!("{path} has changed its type: open the store again"));
+            return Err(format!(
+                "{path} now holds a different type of credentials: open the store again"
+            ));
         };
         Ok(Fetched {
             credentials: Arc::new(GcpCredential { bearer: token.access_token }),

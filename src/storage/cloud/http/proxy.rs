@@ -14,7 +14,7 @@ use url::Url;
 use crate::runtime::variables::Variables;
 
 const HINT: &str = "write it as http://USER:PASSWORD@HOST:PORT, and percent-encode special \
-     characters in the user and the password, such as %5C for a backslash; SOCKS is not supported; \
+     characters in the username and password, such as %5C for a backslash; SOCKS is not supported; \
      list hosts that need no proxy in NO_PROXY";
 
 /// Ensures that we warn only once, since the variables are checked on every request.
@@ -79,7 +79,8 @@ pub(super) fn proxy_for(variables: &Variables, uri: &Uri) -> Result<Option<Strin
         return Ok(server_of(&address));
     }
 
-    let message = format!("the environment variable {name} names no proxy that leaselock can use");
+    let message =
+        format!("the environment variable {name} is not a proxy URL that leaselock can use");
     // Only warn about `ALL_PROXY`. boto3 doesn't read it, and so works on hosts where it's set to a
     // SOCKS proxy.
     if !name.eq_ignore_ascii_case("ALL_PROXY") {
