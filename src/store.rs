@@ -344,7 +344,7 @@ impl Store {
     /// Dropping the future does not stop a running diagnosis.
     pub async fn diagnose_after_repair(&self) -> Result<Diagnosis> {
         if self.client.store.skips_needed_check() {
-            let message = "the refusal of a store cannot be lifted while its check is turned off";
+            let message = "a store's refusal cannot be lifted while the store check is turned off";
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
         self.diagnose_for(Purpose::AfterRepair).await

@@ -302,7 +302,7 @@ def test_objects_get_headers_and_metadata(tmp_path):
         fence = guard.fence(headers={"content-type": "application/json"}, metadata={"job": "nightly"})
         fence.put_new(new, b"{}")
         fence.put_fenced(fenced, b"{}")
-        with pytest.raises(ValueError, match='no header "ETag", but Cache-Control, .*metadata'):
+        with pytest.raises(ValueError, match='"ETag" is not supported; use one of Cache-Control, .*metadata'):
             guard.fence(headers={"ETag": "1"})
     endpoint = dict(parse_qsl(parts.query))["aws_endpoint"]
     for path in [new, fenced]:

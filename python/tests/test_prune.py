@@ -70,7 +70,7 @@ def test_results_and_payloads_stay_unless_they_may_go(fake, prune):
 
 
 def test_wrong_arguments_are_refused(store, prune):
-    with pytest.raises(leaselock.InvalidOptions, match="hour"):
+    with pytest.raises(leaselock.InvalidOptions, match="minimum age for pruning is 1h"):
         prune(store, older_than=30)  # The caller meant days, not seconds.
     with pytest.raises(ValueError, match="'payloads'"):
         prune(store, also=["results"])

@@ -130,11 +130,12 @@ async fn refuse_run(store: &RecordStore, key: &str, snapshot: &Snapshot) -> Resu
     if info.seems_expired(now.wall.into()) {
         return Err(no_result(key, &format!("the run of {} died or was cut off", *run.owner))
             .with_hint(
-                "nothing was changed; the next call takes over, or a break removes that run",
+                "nothing was changed; let the next call take over, or break the lease to remove \
+                 that run",
             ));
     }
     Err(no_result(key, &format!("{} is running it", *run.owner))
-        .with_hint("nothing was changed; a break stops a run that hangs"))
+        .with_hint("nothing was changed; to stop a hung run, break its lease"))
 }
 
 /// Returns the token of the run to forget: the one that stored the result, or else the last failed
@@ -160,7 +161,8 @@ fn run_to_forget(
     match expected {
         Some(expected) if expected != found => {
             let message = format!(
-                "the {what} of {key:?} has token {found}, not {expected}: check it before you forget it"
+                "the {what} of {key:?} has token {found}, not {expected}: check the {what} before \
+                 you forget it"
             );
             Err(Error::new(ErrorKind::TokenMismatch, message))
         }

@@ -171,7 +171,11 @@ impl DeadIf {
             // A truncated owner name could be mistaken for a different owner, whose death would say
             // nothing about this holder (hazard H54).
             if !may_be_declared_dead(entry) {
-                tracing::info!(lock, "`dead_if` is not called: this lease only expires");
+                tracing::info!(
+                    lock,
+                    "`dead_if` is not called: this holder cannot be declared dead, so its lease \
+                     must expire"
+                );
                 continue;
             }
 

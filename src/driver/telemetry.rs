@@ -79,7 +79,7 @@ pub(super) fn report_unconfirmed_release(lock: &str) {
 pub(super) fn report_refused_release(lock: &str, error: &Error) {
     tracing::warn!(
         target: "leaselock::release",
-        "{lock}: the store refused the release, so others have to wait until the lease expires: \
+        "{lock}: the store refused the release, so waiters are blocked until the lease expires: \
          {error:#}"
     );
 }

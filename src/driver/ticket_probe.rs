@@ -183,8 +183,7 @@ impl TicketProbe<'_> {
 /// Builds the error for a ticket record that can't be parsed. `lock` is the lock that the ticket's
 /// owner holds or is waiting for.
 pub(crate) fn unreadable_ticket(lock: &str, key: &Path, error: RecordError) -> Error {
-    let message = format!(
-        "{key} cannot be parsed, the record of a ticket that holds {lock:?} or waits for it"
-    );
+    let message =
+        format!("{key} cannot be parsed; it is the ticket of a holder or waiter of {lock:?}");
     Error::new(ErrorKind::UnreadableRecord, message).with_hint(error.hint()).caused_by(error)
 }

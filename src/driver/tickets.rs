@@ -184,7 +184,7 @@ pub(super) async fn close(lock: &RecordHandle, ticket: &Ticket, deletes: bool) -
 
         let retry_at = store.clock.now().boot.plus(backoff.next_delay());
         if error.kind() != ErrorKind::Unavailable || retry_at >= deadline {
-            tracing::warn!(%error, "a ticket was not deleted, and delays others until it expires");
+            tracing::warn!(%error, "a ticket was not deleted, and delays waiters until it expires");
             return false;
         }
         store.clock.sleep_until(retry_at).await;
@@ -266,7 +266,7 @@ pub(crate) async fn remove_vouched(lock: &RecordHandle, ticket: &Ticket) -> Resu
 /// because the lock is already free, and repeating the operation would find nothing to do.
 pub(crate) async fn remove_with_entry(lock: &RecordHandle, ticket: &Ticket) {
     if let Err(error) = remove_vouched(lock, ticket).await {
-        tracing::warn!(%error, "a ticket was not deleted, and may delay others until it expires");
+        tracing::warn!(%error, "a ticket was not deleted, and may delay waiters until it expires");
     }
 }
 

@@ -50,7 +50,8 @@ fn header(name: &str) -> Result<Attribute> {
     }
 
     let known = HEADERS.map(|(header, _)| header).join(", ");
-    let message = format!("objects have no header {name:?}, but {known}; use metadata for others");
+    let message =
+        format!("the header {name:?} is not supported; use one of {known}, or use metadata");
     Err(Error::new(ErrorKind::InvalidOptions, message))
 }
 

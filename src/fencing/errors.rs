@@ -15,7 +15,7 @@ use crate::storage::objects::FencedObject;
 /// Builds the error for an object whose token is larger than `ours`, and counts it in the metrics.
 pub(super) fn fenced(path: &Path, ours: FencingToken, by_token: FencingToken) -> Error {
     metrics::counter!("leaselock_fenced_total").increment(1);
-    let message = format!("{path} was claimed by token {by_token}; {ours} is too old");
+    let message = format!("{path} was claimed by token {by_token}; token {ours} is too old");
     Error::new(ErrorKind::Fenced, message).with_detail(by_token)
 }
 
@@ -41,8 +41,8 @@ pub(super) fn erased(path: &Path) -> Error {
          applied before that"
     );
     Error::new(ErrorKind::Unconfirmed, message).with_hint(
-        "read or claim the object again before you repeat the change, and find that program: all \
-         writers of the object must use leaselock",
+        "read or claim the object again before you repeat the change, and find the other program: \
+         all writers of the object must use leaselock",
     )
 }
 

@@ -116,7 +116,7 @@ impl<'a> ObjectRequests<'a> {
         // Overwriting a record would corrupt its lock.
         if key::is_reserved(&store.prefix, &requests.key) {
             let message =
-                format!("{path} belongs to leaselock: a lock's record, or a scratch object");
+                format!("{path} is reserved for leaselock's lock records and scratch objects");
             return Err(Error::new(ErrorKind::InvalidName, message));
         }
         if store.is_verified_for_objects() {

@@ -984,7 +984,8 @@ impl LockGuard {
         // The work of `once` only borrows its guard. If it could release the key before its success
         // was recorded, the next caller would repeat the work.
         if self.backend.is_run_of_once() {
-            let message = "the lease of work that runs once ends with that work, or with its `Run`";
+            let message = "the guard of run-once work cannot be released: its lease ends with \
+                           the work, or with its `Run`";
             return future::err(Error::new(ErrorKind::InvalidOptions, message)).boxed().shared();
         }
         self.shared_release.get_or_init(|| self.release_as(kind).boxed().shared()).clone()

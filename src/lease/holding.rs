@@ -195,11 +195,10 @@ impl Holding {
 
 /// Builds the error for an acquisition that is blocked by a lock that its own caller holds.
 pub(crate) fn waits_for_itself(name: &str) -> Error {
-    let message =
-        format!("{name:?} is held by the code around this call, which would wait for itself");
+    let message = format!("the calling code already holds {name:?}, and would wait for itself");
     Error::new(ErrorKind::Deadlock, message).with_hint(
-        "remove one of the two calls and pass the guard on, or give the inner one a timeout; a lock \
-         and a key with the same name are one",
+        "remove one of the two calls and pass the guard on, or give the inner call a timeout; \
+         keys and locks share a namespace",
     )
 }
 

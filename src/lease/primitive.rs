@@ -70,14 +70,14 @@ impl Primitive {
         Some(match self {
             Quorum if is_about_waiting => (
                 "waiting options, such as fairness or a check for dead holders",
-                "it waits for all of its stores together, in rounds of its own",
+                "it uses its own retry loop across all of its stores",
             ),
             Once if *fair => ("fairness", "its waiters have no queue"),
             Reader | Writer | Permits if !queue => {
-                ("waiters that stay out of the queue", "others could overtake them forever")
+                ("waiters that stay out of the queue", "they could starve")
             }
             _ if *fair && !queue => {
-                ("fairness without the queue", "only the queue knows who came first")
+                ("fairness without the queue", "only the queue records the order of arrival")
             }
             // With more than four holders, these entries aren't renewed themselves. Their queue
             // tickets keep them alive.
@@ -85,9 +85,10 @@ impl Primitive {
                 "a renewal interval",
                 "holders that share a lock are always renewed after a third of the TTL",
             ),
-            _ if payload.is_some() && !matches!(self, Lock | Writer | Quorum) => {
-                ("a payload", "only a plain lock, a writer and a quorum set one when they acquire")
-            }
+            _ if payload.is_some() && !matches!(self, Lock | Writer | Quorum) => (
+                "a payload",
+                "only a plain lock, a writer and a quorum set a payload when they acquire",
+            ),
             _ if !auto_renew && self != Lock => {
                 ("manual renewal", "only a plain lock can be renewed by hand or detached")
             }

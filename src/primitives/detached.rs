@@ -250,7 +250,9 @@ fn record_of_detached<'a>(
     // An entry under a ticket can't have been detached. Its process doesn't watch the lock's
     // record, and would keep working if we took the entry away.
     if record.entry(holder).is_some_and(|entry| entry.ticket.is_some()) {
-        let message = format!("{holder} is under a ticket, which its own process renews");
+        let message = format!(
+            "the holder {holder} is not detached: its own process renews it through a queue ticket"
+        );
         return Err(Error::new(ErrorKind::InvalidOptions, message));
     }
     // A run can't have been detached either, and its process would likewise keep working.
@@ -269,7 +271,8 @@ fn config_for(options: &LockOptions, entry: &HolderEntry) -> Result<LeaseConfig>
     if let Some(ttl) = options.rounded_ttl()
         && ttl != entry.ttl
     {
-        let message = format!("the TTL is {ttl:?}, but the lease has {:?}", entry.ttl);
+        let message =
+            format!("the requested TTL is {ttl:?}, but the lease's TTL is {:?}", entry.ttl);
         return Err(Error::new(ErrorKind::InvalidOptions, message));
     }
     LockOptions { ttl: Some(entry.ttl), ..options.clone() }.check()

@@ -14,8 +14,9 @@ impl Randomness for SystemRandomness {
     #[allow(clippy::disallowed_methods, reason = "only this file may")]
     fn bits(&self) -> u128 {
         let mut bytes = [0; 16];
-        getrandom::fill(&mut bytes)
-            .expect("the operating system has no randomness: no nonce can be made safely");
+        getrandom::fill(&mut bytes).expect(
+            "the operating system provided no random bytes, so no safe nonce can be generated",
+        );
         u128::from_ne_bytes(bytes)
     }
 }

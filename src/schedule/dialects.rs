@@ -29,7 +29,7 @@ pub(super) fn hint(text: &str) -> Option<String> {
         return for_interval(interval);
     }
     if let Some(expression) = from_systemd(text).filter(|expression| is_valid(expression)) {
-        return Some(format!("for what this means to systemd, write '{expression}'"));
+        return Some(format!("if this is a systemd schedule, write '{expression}'"));
     }
 
     let fields: Vec<_> = argument_of("cron", text).unwrap_or(text).split(' ').collect();
@@ -78,7 +78,7 @@ fn for_fields(fields: &[&str]) -> Option<String> {
         [second, minute, hour, day, month, weekday, "*"] if may_be_quartz => {
             let weekday = named_weekdays(weekday)?;
             let expression = with_second(second, [minute, hour, day, month, &weekday])?;
-            Some(format!("for what this means to Quartz, write '{expression}'"))
+            Some(format!("if this is a Quartz schedule, write '{expression}'"))
         }
         [second, minute, hour, day, month, weekday] if !is_aws => {
             let expression = with_second(second, [minute, hour, day, month, weekday])?;

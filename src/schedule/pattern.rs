@@ -57,7 +57,7 @@ impl Pattern {
         if text.eq_ignore_ascii_case("@reboot") {
             return Err(invalid(text, "it is an event, and has no periods", hint));
         }
-        Self::parse_cron(text).map_err(|_| invalid(text, "there is no such name", hint))
+        Self::parse_cron(text).map_err(|_| invalid(text, "it is not a known schedule name", hint))
     }
 
     fn parse_cron(text: &str) -> Result<Self> {

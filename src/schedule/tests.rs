@@ -325,7 +325,7 @@ fn bad_expressions_are_refused_with_the_reason() {
         ("0 0 * * 8", "its day of the week cannot be"),
         ("0 0 30 2 *", "never fires"),
         ("@reboot", "is an event"),
-        ("@every 10m", "no such name"),
+        ("@every 10m", "not a known schedule name"),
         ("CRON_TZ=UTC 0 0 * * *", "contains a time zone"),
         ("01:30:00", "time of day"),
         ("1month", "no fixed length"),

@@ -79,7 +79,7 @@ proptest! {
         let text = document.to_string();
         match Record::decode(text.as_bytes()) {
             Err(RecordError { fault, may_be_newer: true, .. }) => {
-                let expected = format!("{} bytes are more than the 1048576 allowed", text.len());
+                let expected = format!("{} bytes is over the 1048576 allowed", text.len());
                 prop_assert_eq!(fault, expected);
                 prop_assert!(text.len() > 1_048_576);
             }

@@ -140,7 +140,7 @@ fn break_repairs_an_unreadable_record_only_by_force() {
 #[test]
 fn hint_for_an_unreadable_record_never_advises_a_break_without_a_warning() {
     for (record, advice, advises_a_break) in [
-        ("another tool's lock", "sure that nobody works under it", true),
+        ("another tool's lock", "sure that no holder is still working", true),
         (r#"{"format": 2}"#, "hint: update leaselock", false),
     ] {
         let sandbox = Sandbox::new();

@@ -404,7 +404,7 @@ fn key_is_given_up_after_its_attempts_until_it_is_forgotten() {
 
     let refused = run_once(&sandbox, &["--max-attempts", "2", "-q", "--skip-if-busy"], script);
     assert_code(&refused, 123);
-    for part in ["is given up: 2 attempts", "exit 3", "leaselock forget"] {
+    for part in [r#"gave up on "a": 2 attempts"#, "exit 3", "leaselock forget"] {
         assert!(stderr(&refused).contains(part), "{part} is not in {}", stderr(&refused));
     }
     let text = stdout(&sandbox.output(&["show", "a"]));

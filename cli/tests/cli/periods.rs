@@ -127,7 +127,7 @@ fn hosts_with_different_zone_rules_share_one_period_and_its_spelling() {
         assert_eq!(stdout(&retried), told);
         assert_code(&skipped, 0);
         assert_eq!(stdout(&skipped), "");
-        let warning = format!("the period of {start} was begun with other rules");
+        let warning = format!("the period of {start} was started under different time zone rules");
         let warnings = [&failed, &retried, &skipped].map(|it| stderr(it).matches(&warning).count());
         assert_eq!(warnings, [0, 1, 1]);
         assert!(stdout(&on(second, &["show", "a"])).contains(start));

@@ -555,7 +555,7 @@ impl Error {
     /// Creates the error for a key that has reached the caller's attempt limit.
     #[doc(hidden)]
     pub fn gave_up(info: LockInfo) -> Self {
-        let message = format!("{:?} is given up: {}", info.name, info.describe_attempts());
+        let message = format!("gave up on {:?}: {}", info.name, info.describe_attempts());
         Self::new(ErrorKind::GaveUp, message)
             .with_hint("to try again, `forget` the key or allow more attempts")
             .with_detail(info)

@@ -550,13 +550,13 @@ fn check_not_handed_off(name: &str, record: &Record, targets: &[HolderInfo]) -> 
     };
 
     let message = format!(
-        "{name:?} cannot be freed immediately by a token: its lease may have been handed off, so its holder may \
-         have any token from {} to {}",
+        "{name:?} cannot be freed immediately by token: its lease may have been handed off, so \
+         its holder may have any token from {} to {}",
         entry.token, record.token
     );
     let hint = format!(
-        "break it without `now`, which waits until the holder has stopped; or by force, if you know that all \
-         work of {} has ended",
+        "break the lease without `now`, to wait until the holder has stopped; or force the break, \
+         if you know that all work of {} has ended",
         entry.owner.known
     );
     Err(Error::new(ErrorKind::TokenMismatch, message).with_hint(hint))

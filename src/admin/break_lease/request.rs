@@ -124,7 +124,7 @@ impl Break {
 /// Fails if `by` or `reason` is too long to store in a record.
 pub(crate) fn operator_name(by: Option<&str>, reason: Option<&str>) -> Result<String> {
     if by.into_iter().chain(reason).any(|text| text.len() > MAX_TEXT) {
-        let message = format!("the reason or name has more than {MAX_TEXT} bytes");
+        let message = format!("the reason or the operator's name has more than {MAX_TEXT} bytes");
         return Err(Error::new(ErrorKind::InvalidOptions, message));
     }
 

@@ -110,10 +110,8 @@ impl PruneOptions {
     /// Fails if `older_than` is below the minimum age.
     pub(super) fn check(&self) -> Result<Rules> {
         if self.rules.older_than < self.min_age {
-            let message = format!(
-                "only what is older than an hour can be pruned, but the age is {:?}",
-                self.rules.older_than
-            );
+            let message =
+                format!("the minimum age for pruning is 1h, not {:?}", self.rules.older_than);
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
         Ok(self.rules)

@@ -357,7 +357,11 @@ impl LeaseState {
                     // Set the phase before logging. If the user's subscriber panicked first, the
                     // lease would stay live with too few members (hazard H31).
                     inner.phase = phase;
-                    tracing::warn!(lock = %self.name, phase = ?inner.phase, "too few members are held");
+                    tracing::warn!(
+                        lock = %self.name,
+                        phase = ?inner.phase,
+                        "too few members of the lease are still held"
+                    );
                     return true;
                 }
             }

@@ -44,7 +44,7 @@ impl AttemptLimits {
         if self.max_attempts == Some(0) {
             let message = "the limit on attempts must be at least 1, not 0";
             return Err(Error::new(ErrorKind::InvalidOptions, message)
-                .with_hint("leave it out to allow any number of attempts"));
+                .with_hint("omit the limit to allow any number of attempts"));
         }
         Ok(())
     }

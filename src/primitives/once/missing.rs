@@ -29,11 +29,11 @@ pub fn check_key(key: &str, more_words: &[&str]) -> Result<()> {
         return Ok(());
     };
     let message = format!(
-        "the key {key:?} has the word {word:?}, so all callers that lack a value could share one \
-         result"
+        "the key {key:?} contains the word {word:?}, so all callers that lack a value could share \
+         one result"
     );
-    let hint = "check for the missing value before you make the key; if the word is meant, use the \
-                option trust_key (--trust-key in the CLI)";
+    let hint = "check for the missing value before you build the key; if the word is intended, \
+                use the option trust_key (--trust-key in the CLI)";
     Err(Error::new(ErrorKind::InvalidName, message).with_hint(hint))
 }
 

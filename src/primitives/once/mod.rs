@@ -864,9 +864,10 @@ impl Once {
                 if let Round::Acquired(guard) = round {
                     self.abandon(guard).await;
                 }
-                let message = format!("{:?} is work that runs once in each period", self.key());
+                let message =
+                    format!("{:?} is a scheduled job, but this call has no schedule", self.key());
                 return Err(Error::new(ErrorKind::WrongKind, message)
-                    .with_hint("give its schedule, or use another key"));
+                    .with_hint("pass the job's schedule, or use another key"));
             }
             match round {
                 Round::Acquired(guard) => {
@@ -882,7 +883,8 @@ impl Once {
     #[cfg(feature = "schedule")]
     async fn contend_in_period(&self, schedule: &Schedule, wait: Wait) -> Result<Start> {
         if self.retention.is_some() {
-            let message = "work with a schedule has no retention: its success lasts for its period";
+            let message =
+                "a scheduled job cannot have a retention: its success lasts for its period";
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
 
@@ -991,7 +993,11 @@ impl Once {
     /// why the work didn't run.
     async fn abandon(&self, guard: LockGuard) {
         if let Err(error) = guard.abandon().await {
-            tracing::warn!(key = self.key(), %error, "an unused lease has to expire");
+            tracing::warn!(
+                key = self.key(),
+                %error,
+                "an unused lease could not be released, and is left to expire"
+            );
         }
     }
 
@@ -1027,7 +1033,7 @@ impl Once {
             (Some(own), Some(recorded)) if own != recorded => {
                 let message =
                     format!("the key {:?} was already used for another request", self.key());
-                let hint = "repeat the first request exactly, or give this one a key of its own";
+                let hint = "repeat the first request exactly, or give this request its own key";
                 Err(Error::new(ErrorKind::FingerprintMismatch, message).with_hint(hint))
             }
             _ => Ok(()),
@@ -1049,7 +1055,10 @@ impl Once {
     fn decode_result<T: DeserializeOwned>(&self, done: &Completed) -> Result<T> {
         done.require_result(self.key())?.deserialize().map_err(|error| {
             let key = self.key();
-            let message = format!("the work of {key:?} is done and will not run again, but its result has another type");
+            let message = format!(
+                "the work of {key:?} is done and will not run again, but its result does not \
+                 match the requested type"
+            );
             Error::new(ErrorKind::ResultMissing, message).caused_by(error)
         })
     }
@@ -1123,7 +1132,11 @@ impl Run {
         Box::pin(async move {
             let key = self.guard().name().to_owned();
             if let Err(error) = self.abandon().await {
-                tracing::warn!(key, %error, "the lease of a failed run has to expire");
+                tracing::warn!(
+                    key,
+                    %error,
+                    "a failed run's lease could not be released, and is left to expire"
+                );
             }
         })
     }

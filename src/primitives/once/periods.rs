@@ -313,8 +313,9 @@ impl<'a> PeriodCall<'a> {
         let recorded = start_text(recorded);
         tracing::warn!(
             target: WARNINGS,
-            "{name}: the period of {recorded} was begun with other rules for {zone}, so this call counts for \
-             it and not for {own}; give all hosts the same release of the time zone database"
+            "{name}: the period of {recorded} was started under different time zone rules for \
+             {zone}, so this call counts for that period and not for {own}; give all hosts the \
+             same release of the time zone database"
         );
     }
 
@@ -465,8 +466,9 @@ impl<'a> PeriodCall<'a> {
         }
 
         let message = format!(
-            "{:?} was not run: the period of {} was begun with other rules for {}, by which the next \
-             one is due, but by this host's rules that starts only at {}",
+            "{:?} was not run: the period of {} was started under different time zone rules for \
+             {}; by those rules the next period is due, but by this host's rules it starts only at \
+             {}",
             self.target.name,
             start_text(recorded),
             self.schedule.timezone(),
@@ -485,7 +487,8 @@ impl<'a> PeriodCall<'a> {
     }
 
     fn unscheduled_error(&self) -> Error {
-        let message = format!("{:?} has the result of work without a schedule", self.target.name);
+        let message =
+            format!("{:?} already has a result from a run without a schedule", self.target.name);
         Error::new(ErrorKind::WrongKind, message)
             .with_hint("use another name, or `forget` that result")
     }

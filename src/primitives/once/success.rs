@@ -74,7 +74,7 @@ pub(super) struct Success {
 
 /// The result of [`Run::record`](super::Run::record).
 #[derive(Debug)]
-#[must_use = "the success may not be on record"]
+#[must_use = "the success may not have been recorded"]
 #[non_exhaustive]
 #[doc(hidden)]
 pub struct Recording {
@@ -130,8 +130,8 @@ impl Warnings {
             self.has_warned_of_refusal = true;
             tracing::warn!(
                 target: "leaselock::unrecorded",
-                "{key}: the success is not recorded yet, and the work may run again unless this is \
-                 repaired now: {error:#}"
+                "{key}: the success is not recorded yet, and the work may run again unless this \
+                 error is fixed now: {error:#}"
             );
         }
     }

@@ -221,7 +221,9 @@ impl CompositeTask {
                 return Ok(());
             }
 
-            let message = format!("{succeeded} members were {verb}, of which {needed} are needed");
+            let message = format!(
+                "only {succeeded} members of the quorum were {verb}, but {needed} are needed"
+            );
             let error = Error::new(ErrorKind::Unavailable, message);
             Err(match first_error {
                 Some(cause) => error.caused_by(cause),

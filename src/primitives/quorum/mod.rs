@@ -116,8 +116,8 @@ impl Quorum {
             };
             if is_same_client || is_same_address {
                 let message = format!("the store {:?} is listed twice in the quorum", member.url);
-                let hint =
-                    "use another bucket: other prefixes or credentials do not tell two apart";
+                let hint = "use another bucket: a different prefix or different credentials do \
+                            not make a separate store";
                 return Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(hint));
             }
         }

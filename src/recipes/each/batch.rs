@@ -291,7 +291,10 @@ impl Batch {
 
         let has_reached_end = self.agenda.polled().is_empty();
         if has_reached_end && let Err(error) = self.note_end().await {
-            tracing::debug!(%error, "the end of a list was not noted, so a repair may begin slowly");
+            tracing::debug!(
+                %error,
+                "the end of the item list was not recorded, so a rerun may start slowly"
+            );
         }
         self.end_work();
     }
@@ -345,7 +348,7 @@ impl Batch {
                 return;
             }
             Some(hold) => self.on_failure(running, describe(hold)),
-            None => self.on_failure(running, "its end is not on record".to_owned()),
+            None => self.on_failure(running, "its outcome is not in the history".to_owned()),
         }
         self.agenda.add([running.index]);
     }
@@ -662,7 +665,7 @@ impl Batch {
 /// Builds the error for a worker that was called from the very run that holds `name`.
 fn deadlock(name: &str) -> Error {
     let message = format!(
-        "{name:?} is held by the work that this batch runs under, so it would wait for itself"
+        "the work that started this batch already holds {name:?}, and would wait for itself"
     );
     Error::new(ErrorKind::Deadlock, message).with_hint("give the inner batch another prefix")
 }

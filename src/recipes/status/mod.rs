@@ -143,9 +143,10 @@ impl StatusQuery {
     fn check_age(&self, names: &[String]) -> Result<()> {
         let Some(age) = self.succeeded_within else { return Ok(()) };
         let message = if age.is_zero() {
-            "no job can have succeeded within a time of zero"
+            "the maximum age of the last success must be more than zero"
         } else if names.iter().any(|name| is_prefix(name)) {
-            "jobs without a schedule cannot be listed, so an age needs the name of each, not a prefix"
+            "jobs without a schedule cannot be listed, so a maximum age needs each job's name, \
+             not a prefix"
         } else {
             return Ok(());
         };
@@ -188,8 +189,9 @@ impl StatusQuery {
             return Ok(judge::by_schedule(info, self.grace, now));
         }
         self.refuse_batch(&info.name).await?;
-        let message = format!("{:?} has no schedule that would say when it is late", info.name);
-        let hint = "say how old its last success may be, in the option succeeded_within \
+        let message =
+            format!("{:?} has no schedule, so `status` cannot tell whether it is late", info.name);
+        let hint = "set the maximum age of its last success in the option succeeded_within \
                     (--succeeded-within in the CLI)";
         Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(hint))
     }

@@ -151,9 +151,9 @@ fn check_renewal_interval(interval: Duration, ttl: Duration) -> Result<()> {
 
     if interval.is_zero() || slowest >= validity {
         return Err(invalid_options(format!(
-            "renewing every {interval:?} is too infrequent for a TTL of {ttl:?}: with jitter and a \
-             slow request, a renewal could take {slowest:?}, but a holder trusts its lease for \
-             {validity:?} only; use a TTL of at least three times the interval",
+            "renewing every {interval:?} is too infrequent for a TTL of {ttl:?}: with jitter and \
+             a slow request, a renewal could take {slowest:?}, but a holder trusts its lease for \
+             only {validity:?}; use a TTL of at least three times the interval",
         )));
     }
     Ok(())

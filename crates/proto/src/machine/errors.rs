@@ -22,8 +22,8 @@ pub fn wrong_kind(name: &str, wanted: Kind, found: Kind) -> Error {
 
     let message = format!("{name:?} is {}, not {}", found.described(), wanted.described());
     // If a program only switched to a new name, its old and new versions could run concurrently.
-    let hint = "choose another name; if both are for the same work, hold both until no program uses \
-                only the old one";
+    let hint = "choose another name; if both are for the same work, hold both until every program \
+                uses the new name";
     Error::new(ErrorKind::WrongKind, message).with_hint(hint)
 }
 
@@ -32,8 +32,9 @@ pub fn wrong_kind(name: &str, wanted: Kind, found: Kind) -> Error {
 pub fn limit_mismatch(name: &str, limit: u32, stored: u32) -> Error {
     let message = format!("the semaphore {name:?} has {stored} permits, not {limit}");
     Error::new(ErrorKind::LimitMismatch, message).with_detail(stored).with_hint(format!(
-        "use the limit {stored} and no more permits than that, or change it for everybody with `leaselock \
-         resize {name} {limit}` or the method `resize`; processes with the old number keep working"
+        "use the limit {stored} and acquire at most that many permits, or change the limit with \
+         `leaselock resize {name} {limit}` or the method `resize`; processes with the old limit \
+         keep working"
     ))
 }
 

@@ -31,8 +31,8 @@ impl RecordError {
     /// record from a newer version.
     pub fn other_place(written: &str, own: &str) -> Self {
         let fault = format!(
-            "its users reach it as {written:?} and this process as {own:?}, through another prefix, \
-             link or spelling"
+            "the record was written as {written:?}, but this process reaches it as {own:?}, \
+             through another prefix, link or spelling"
         );
         Self { may_be_newer: true, ..Self::new("place", fault) }
     }
@@ -56,7 +56,8 @@ impl RecordError {
              written the record, and may be holding it"
         } else {
             "the record is damaged or is another tool's lock, and may be held; only when you are \
-             sure that nobody works under it, replace it with `leaselock break LOCK --force`"
+             sure that no holder is still working, replace the record with `leaselock break LOCK \
+             --force`"
         }
     }
 
@@ -69,7 +70,7 @@ impl RecordError {
 }
 
 pub(super) fn too_large(size: impl Display, limit: usize) -> String {
-    format!("{size} bytes are more than the {limit} allowed")
+    format!("{size} bytes is over the {limit} allowed")
 }
 
 pub(super) fn unexpected(expected: &str, found: impl Display) -> String {

@@ -151,7 +151,8 @@ impl Payload {
     /// [`InvalidOptions`](ErrorKind::InvalidOptions) if the payload isn't a valid `T`.
     pub fn deserialize<T: DeserializeOwned>(&self) -> Result<T> {
         serde_json::from_str(self.0.get()).map_err(|error| {
-            Error::new(ErrorKind::InvalidOptions, "the payload has another shape").caused_by(error)
+            Error::new(ErrorKind::InvalidOptions, "the payload does not match the requested type")
+                .caused_by(error)
         })
     }
 }
