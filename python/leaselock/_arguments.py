@@ -62,7 +62,7 @@ def to_timeout(value: Any) -> float | None:
         if value == -1:
             return None
         if value > TIMEOUT_MAX:
-            raise OverflowError("the timeout is too large: pass -1 to wait without a limit")
+            raise OverflowError("the timeout is too large: pass -1 to wait forever")
     return to_seconds(value)
 
 
@@ -98,7 +98,7 @@ def to_name(value: object) -> str:
     if not isinstance(value, str):
         if callable(value):
             raise TypeError(
-                "this needs a key or a name, but got a function: as a decorator, write "
+                "expected a key or a name, not a function: as a decorator, write "
                 '@store.once("pay/{order}") or @store.lock("etl/nightly")'
             )
         if hasattr(value, "__fspath__"):

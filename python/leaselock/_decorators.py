@@ -67,7 +67,9 @@ class Decorated:
         for template in templates:
             for field in template.fields:
                 if field in ambiguous:
-                    raise self._refusal(f"which one is the {field!r} in {template.text!r}", f"pass {field} by name")
+                    raise self._refusal(
+                        f"which argument is the {field!r} in {template.text!r}", f"pass {field} by name"
+                    )
         return [template.fill(values, check) for template in templates]
 
     def refuse_ambiguous_fingerprint(self, arguments: Any, named: Any) -> None:
@@ -76,7 +78,7 @@ class Decorated:
         We can't see which arguments a fingerprint uses, so assume it uses all.
         """
         if self._ambiguous_parameters(arguments, named):
-            raise self._refusal("which ones the fingerprint should get", "pass the arguments by name")
+            raise self._refusal("which arguments the fingerprint should get", "pass the arguments by name")
 
     def values(self, arguments: Any, named: Any) -> dict[str, Any]:
         """Return a call's arguments by name, including defaults."""
@@ -146,4 +148,6 @@ class Decorated:
 def refuse_generator(work: Callable[..., Any]) -> None:
     """Reject a generator function, since its call returns before its body runs."""
     if inspect.isgeneratorfunction(work) or inspect.isasyncgenfunction(work):
-        raise TypeError("a generator runs after its call, without the lease: use a with block in it")
+        raise TypeError(
+            "a generator's body runs after the call returns, without the lease: use a with block in the generator"
+        )

@@ -485,7 +485,7 @@ class LockSpec:
     def single_handle(self, method: str, *, allow_quorum: bool = False) -> LockHandle:
         """Return a handle, for a `method` that only works on a single record."""
         if self.kind == "lock_all" or (self.kind == "quorum" and not allow_quorum):
-            raise TypeError(f"{method}() needs one lock on one store: call it for each")
+            raise TypeError(f"{method}() needs one lock on one store: call it on each lock separately")
         return self.handle()
 
 

@@ -138,7 +138,8 @@ class Leased:
     def __reduce__(self) -> NoReturn:
         # A copy in another process would be a second holder that's never renewed or notified of a loss.
         raise TypeError(
-            f"{self._lease.description} belongs to its process: pass guard.token to others, or get a lease in each process"
+            f"{self._lease.description} cannot be pickled or copied: pass guard.token to other processes, "
+            "or get a lease in each process"
         )
 
     if TYPE_CHECKING:

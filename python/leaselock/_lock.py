@@ -434,7 +434,9 @@ class Lock:
         # Reject `acquire(5)`: filelock waits for 5 s and `threading` waits forever, so either guess would surprise
         # someone.
         if not is_bool(blocking):
-            raise TypeError(f"blocking must be True or False, not {blocking!r}: pass a time by name, such as timeout=5")
+            raise TypeError(
+                f"blocking must be True or False, not {blocking!r}: pass a timeout by name, such as timeout=5"
+            )
         if blocking:
             return self._acquisition(
                 self._spec.options.get("timeout") if timeout is None else to_timeout(timeout), RAISE
@@ -455,9 +457,9 @@ class Lock:
             advice = "release only after acquire() has succeeded, and through the same object"
             if self._guards.is_held_by_anybody():
                 advice = (
-                    "the object is held by another thread, task or generator, or by a with block in which an attempt "
-                    "has failed. Let that holder release it, or call release() of the guard that acquire() returned. "
-                    "If both are gone, store.shutdown() releases all locks"
+                    "this lock object is held by another thread, task or generator, or by a with block in which an "
+                    "attempt has failed. Let that holder release it, or call release() of the guard that acquire() "
+                    "returned. If both are gone, store.shutdown() releases all locks"
                 )
             raise NotHeld(f"this thread or task has no acquire() of {quoted(self.name)} to undo: {advice}")
         self._guards.remove_unless_in_block(guard)
@@ -572,7 +574,7 @@ class Acquisition:
     def _warn(self, advice: str, stacklevel: int) -> None:
         import warnings
 
-        message = f"this thread waits for {quoted(self._spec.name)}, which it has acquired itself: {advice}"
+        message = f"this thread is waiting for {quoted(self._spec.name)}, which it has already acquired: {advice}"
         warnings.warn(message, RuntimeWarning, stacklevel=stacklevel)
 
 

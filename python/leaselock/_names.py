@@ -75,7 +75,10 @@ def check_key(key: str) -> None:
 
     # Check for the bracket first. Few keys have one, and compiling a regex takes longer than running a payment.
     if "{" in key and re.search(r"\{[A-Za-z_][^{}]*\}", key):
-        raise InvalidName(f"only a decorator fills in {key!r}, so all callers would share one result: use an f-string")
+        raise InvalidName(
+            f"the key {key!r} has a field that only a decorator fills in, so all callers would share one result: "
+            "use an f-string"
+        )
     refuse_missing_value(key)
     if "<" in key and re.search(MEMORY_ADDRESS, key):
         raise InvalidName(f"the key {key!r} contains the memory address of an object: use the object's id instead")
@@ -167,7 +170,7 @@ class Template:
         elif not (has_fixed_form(value) or isinstance(value, (str, pathlib.PurePath))):
             # For other types, equal values may have different string forms (as with sets and floats), or different
             # values may share one. An explicit conversion means that the user has vouched for the string form.
-            advice = f"name its id, as in {{{field}.id}}, or write {{{field}!s}} if its str() is its id"
+            advice = f"use its id, as in {{{field}.id}}, or write {{{field}!s}} if its str() is its id"
             raise self._refusal(field, f"is a {type(value).__name__}, whose string form may not identify it", advice)
 
         text = format(value, "" if spec == "escape" else spec)
@@ -175,7 +178,7 @@ class Template:
         if text.strip() in ("", "None"):
             raise self._refusal(field, f"is {text!r}", "check for the missing value before the call")
         if re.search(MEMORY_ADDRESS, text):
-            raise self._refusal(field, "contains a memory address", f"name its id, as in {{{field}.id}}")
+            raise self._refusal(field, "contains a memory address", f"use the object's id, as in {{{field}.id}}")
         return escape(text) if spec == "escape" else text
 
     def _refusal(self, field: str, fault: str, advice: str) -> InvalidName:

@@ -253,8 +253,8 @@ class Claimed:
 def _pickling_error(what: str) -> TypeError:
     # A copy in another process would write with the same token, so the store couldn't tell the two writers apart.
     return TypeError(
-        f"{what} belongs to its process: let the tasks return their data and write it here, pass guard.token to "
-        "them, or get a lease and a fence in each process"
+        f"{what} cannot be pickled or copied: have the tasks return their data and write it in this process, "
+        "pass guard.token to them, or get a lease and a fence in each process"
     )
 
 

@@ -428,14 +428,14 @@ class Once:
                 continue
             if worker.id == Caller().id:
                 raise Deadlock(
-                    f"the work of {self.key!r} calls that key again, and would wait for itself: "
+                    f"the work of {self.key!r} requests the same key again, and would wait for itself: "
                     "remove one of the two calls"
                 )
 
             import warnings
 
             # The work started this task or thread. We can't tell whether the work also waits for it, so only warn.
-            message = f"a task that the work of {self.key!r} has started waits for that key, and so perhaps for itself"
+            message = f"possible deadlock: a task started by the work of {self.key!r} is waiting for the same key"
             warnings.warn(message, RuntimeWarning, stacklevel=4)
 
     def _add_to_enclosing_runs(self, run: Run) -> None:

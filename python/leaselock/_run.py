@@ -296,8 +296,8 @@ class Run(Leased):
             import warnings
 
             message = (
-                f"the block has not recorded a success of {quoted(self.key)}, so the work will run again: "
-                "call finish(result) in it, or abandon() if that is what you want"
+                f"the with block did not record success for {quoted(self.key)}, so the work will run again: "
+                "call finish(result) in the block, or abandon() if that is what you want"
             )
             warnings.warn(message, RuntimeWarning, stacklevel=3)
         return call

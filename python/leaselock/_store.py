@@ -285,7 +285,7 @@ class Store(BaseStore):
 
         for name in ("items", "work", "concurrency", "wait"):
             if name in options:
-                raise TypeError(f"{name} belongs to run, as in store.each(prefix).run(items, work, concurrency=4)")
+                raise TypeError(f"pass {name} to run(), as in store.each(prefix).run(items, work, concurrency=4)")
         return Each(self, prefix, **options)
 
     def names(self, prefix: str = "", *, since: Seconds | None = None) -> Items[str]:
@@ -549,7 +549,7 @@ class Store(BaseStore):
         words = [to_text(word) for word in to_list(also)]
         for word in words:
             if word not in ("payloads", "crashes"):
-                raise ValueError(f"also takes 'payloads' and 'crashes', but not {_leaselock.quoted(word)}")
+                raise ValueError(f"also= accepts 'payloads' and 'crashes', not {_leaselock.quoted(word)}")
         if progress is None:
             progress = PruneProgress()
         if not isinstance(progress, PruneProgress):
@@ -606,7 +606,7 @@ class Quorum:
         """
         lock = _new_lock(self.lock, "quorum", self._stores, [to_name(name)], Options(options, LOCK_OPTIONS))
         if not self._stores:
-            raise ValueError("a quorum needs stores")
+            raise ValueError("the quorum's list of stores is empty")
         lock._check_spec()  # Reject an invalid number of stores now, rather than on the first acquisition.
         return lock
 

@@ -45,16 +45,18 @@ def refuse_unfinished(result: T) -> T:
         and inspect.getgeneratorstate(result) == inspect.GEN_CREATED
     )
     if is_generator or inspect.isasyncgen(result):
-        raise TypeError("the work returned a generator, which would run after the lease: use a with block in it")
+        raise TypeError(
+            "the work returned a generator, which would run after the lease ends: use a with block in the generator"
+        )
     if _wraps_generator(result):
         raise TypeError(
-            "the work is a generator below contextmanager or asynccontextmanager, so it and its caller's block "
-            "would run after the lease: use a with block in it"
+            "the work is a generator wrapped by contextmanager or asynccontextmanager, so it and its caller's block "
+            "would run after the lease ends: use a with block in the generator"
         )
     if inspect.iscoroutine(result):
         result.close()  # Otherwise Python also warns that it was never awaited.
         raise TypeError(
-            "the work returned a coroutine, which would run after the lease: "
+            "the work returned a coroutine, which would run after the lease ends: "
             "decorate the async function directly, or use the async API"
         )
     return result
@@ -71,7 +73,7 @@ def refuse_running(result: T) -> T:
     for part in itertools.islice(_parts_of(result, _both_ends_of), MOST_PARTS):
         if _outlives_lock(part):
             raise TypeError(
-                f"the work returned a {type(part).__name__} that would run after the lease: inside the work, wait "
+                f"the work returned a {type(part).__name__} that would run after the lease ends: inside the work, wait "
                 "for futures, threads and processes, and turn generators and maps into lists. If it is meant to "
                 "run without the lock, use a with block instead of the decorator"
             )

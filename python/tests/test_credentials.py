@@ -813,7 +813,7 @@ def test_forked_child_refuses_another_server_than_its_parents(meanwhile, bucket,
     rewrite(file, meanwhile)
 
     def child():
-        with pytest.raises(leaselock.InvalidUrl, match="another server or directory"):
+        with pytest.raises(leaselock.InvalidUrl, match="different server or directory"):
             lock.inspect()
         file.write_text(text)
         lock.inspect()
@@ -831,7 +831,7 @@ def test_forked_child_refuses_another_directory_than_its_parents(tmp_path):
     lock = leaselock.open(link.as_uri()).lock("x")
 
     def child():
-        with pytest.raises(leaselock.InvalidUrl, match="another server or directory"):
+        with pytest.raises(leaselock.InvalidUrl, match="different server or directory"):
             lock.try_acquire()
 
     with lock:

@@ -193,7 +193,7 @@ def test_rows_and_futures_that_have_ended_are_results(store, is_async):
     "helper", [contextlib.contextmanager(generate), contextlib.asynccontextmanager(generate_async)]
 )
 def test_function_below_contextmanager_is_refused(store, tool, helper):
-    with pytest.raises(TypeError, match="generator below contextmanager.* with block"):
+    with pytest.raises(TypeError, match="generator wrapped by contextmanager.* with block"):
         getattr(store, tool)("x")(helper)()
     assert store.once("x", timeout=PATIENCE).run(lambda: "not done before") == "not done before"
 

@@ -30,8 +30,8 @@ def test_exceptions_have_one_hierarchy():
         (lambda store: store.lock("x").break_lease(force=True), leaselock.NotHeld, "nobody holds it"),
         (lambda store: store.lock("x").break_lease(), ValueError, "force"),
         (lambda store: store.lock("x", payload=object()), TypeError, "JSON"),
-        (lambda store: store.each("x", concurrency=4), TypeError, "concurrency belongs to run"),
-        (lambda store: store.each("x", items=[1]), TypeError, "items belongs to run"),
+        (lambda store: store.each("x", concurrency=4), TypeError, "pass concurrency to run"),
+        (lambda store: store.each("x", items=[1]), TypeError, "pass items to run"),
         (lambda store: store.once("x", trust_key="no"), TypeError, "bool"),
     ],
 )
@@ -89,7 +89,7 @@ def test_decorator_without_a_key_or_name_says_that_it_needs_one(store):
         store.election,
         quorum.lock,
     ]:
-        with pytest.raises(TypeError, match="needs a key or a name"):
+        with pytest.raises(TypeError, match="expected a key or a name"):
 
             @decorator
             def work(): ...

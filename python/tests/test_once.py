@@ -636,11 +636,11 @@ def test_task_of_the_work_that_waits_for_its_key_is_warned(store):
     async def work():
         await asyncio.ensure_future(once.run_async(never))
 
-    with pytest.warns(RuntimeWarning, match="perhaps for itself"), pytest.raises(leaselock.Timeout):
+    with pytest.warns(RuntimeWarning, match="possible deadlock"), pytest.raises(leaselock.Timeout):
         asyncio.run(once.run_async(work))
 
 
-@pytest.mark.filterwarnings("ignore:the block has not recorded")
+@pytest.mark.filterwarnings("ignore:the with block did not record")
 def test_keys_are_listed(store):
     store.once("payments/1").run(lambda: 1)
     with store.once("payments/2").start(), store.lock("payments/3"):

@@ -83,7 +83,7 @@ def test_iterator_refuses_to_be_pickled(store):
 def test_fences_say_what_to_pass_instead(store):
     with store.lock("x") as guard:
         for thing in [guard.fence(), guard.fence().claim("data/x")]:
-            with pytest.raises(TypeError, match="belongs to its process.*guard.token"):
+            with pytest.raises(TypeError, match="cannot be pickled.*guard.token"):
                 pickle.dumps(thing)
 
 

@@ -173,7 +173,7 @@ def test_used_locks_are_dropped_without_a_warning(store):
 def test_thread_that_waits_for_itself_gets_a_warning(store, tmp_path):
     guard = store.lock("x").acquire()
     again = leaselock.open(f"file://{tmp_path}/locks")  # as in a notebook cell that runs twice
-    with pytest.warns(RuntimeWarning, match='"x", which it has acquired itself') as warned:
+    with pytest.warns(RuntimeWarning, match='"x", which it has already acquired') as warned:
         with pytest.raises(leaselock.Timeout):
             again.lock("x").acquire(timeout=BEYOND_STALL)
     assert len(warned) == 1 and warned[0].filename == __file__
@@ -225,7 +225,7 @@ def test_task_that_waits_for_itself_gets_a_warning(store):
                 raise AssertionError
         await guard.release_async()
 
-    with pytest.warns(RuntimeWarning, match="acquired itself") as warned:
+    with pytest.warns(RuntimeWarning, match="already acquired") as warned:
         asyncio.run(main())
     assert len(warned) == 2
 

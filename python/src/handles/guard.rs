@@ -182,7 +182,7 @@ impl GuardHandle {
             if lease.has_ended_early() {
                 return Err(Failure::released(format!(
                     "{} has ended while it was in use, because of a store shutdown: finish the work \
-                     first",
+                     before shutting down the store",
                     lease.description
                 )));
             }

@@ -168,7 +168,8 @@ impl StoreHandle {
 
 fn address_has_changed(url: &str) -> Error {
     let message = format!(
-        "in this forked process or copy, {url} leads to another server or directory than at `open`"
+        "in this forked process or copy, {url} resolves to a different server or directory than \
+         when the store was opened"
     );
     Error::new(ErrorKind::InvalidUrl, message).with_hint(
         "a file such as ~/.aws/config, a symbolic link, the working directory or the user has changed \
