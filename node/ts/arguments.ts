@@ -113,7 +113,7 @@ export function checkOptions<Accepted extends Checks>(
 ): Checked<Accepted> {
   if (options === undefined) return {};
   if (typeof options === "function") {
-    const message = `${method} takes options, not a function (hint: work is passed as in store.lock(name).run(work))`;
+    const message = `${method} takes options, not a function (hint: pass the work as in store.lock(name).run(work))`;
     throw new LeaselockError(message, "InvalidOptions");
   }
   const given = checkRecord(options, `the options of ${method}`);
@@ -136,7 +136,7 @@ export function checkOptions<Accepted extends Checks>(
 function adviceOnOption(name: string, accepted: Checks, method: string): string {
   if (Object.hasOwn(accepted, `${name}Ms`)) return `did you mean ${name}Ms?`;
   if (method === "each()" && ["concurrency", "wait", "signal"].includes(name)) {
-    return `it belongs to run, as in run(items, work, { ${name} })`;
+    return `pass it to run(), as in run(items, work, { ${name} })`;
   }
 
   const expected = `expected one of ${Object.keys(accepted).join(", ")}`;

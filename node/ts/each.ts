@@ -198,7 +198,9 @@ export class Each {
     for (const { item, reason, attempts } of failures.slice(0, NAMED_FAILURES)) {
       lines.push(printable(`  ${JSON.stringify(shorten(String(item)))}: ${reason} (attempts: ${attempts})`));
     }
-    if (failures.length > NAMED_FAILURES) lines.push(`  and ${failures.length - NAMED_FAILURES} more, in its report`);
+    if (failures.length > NAMED_FAILURES) {
+      lines.push(`  and ${failures.length - NAMED_FAILURES} more, listed in the error's report property`);
+    }
     if (report.halted) lines.push("no further item was started, because of maxFailures");
 
     const thrown = failures.find((failure) => "error" in failure);

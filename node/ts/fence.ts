@@ -55,7 +55,7 @@ export class Objects {
   /** @internal */
   static nativeOf(objects: unknown, what: string): NativeObjects {
     const isObjects = typeof objects === "object" && objects !== null && #native in objects;
-    return isObjects ? objects.#native : invalid(what, "what store.objects() returns", objects);
+    return isObjects ? objects.#native : invalid(what, "the result of store.objects()", objects);
   }
 
   /** Reads an object, stripping anything that a fence added to it. Returns null if the object doesn't exist. */

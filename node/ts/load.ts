@@ -94,7 +94,7 @@ function explain(name: string, failure: unknown): string {
     "Next.js: serverExternalPackages) and install it next to the bundle, or use esbuild's --loader:.node=copy.";
 
   if (failure === undefined) {
-    return `there is none for ${process.platform} on ${process.arch}. Use another platform, ${ownBuild}`;
+    return `there is no prebuilt addon for ${process.platform} on ${process.arch}. Use another platform, ${ownBuild}`;
   }
   if (isMissing(failure)) {
     return (
@@ -115,7 +115,7 @@ function explain(name: string, failure: unknown): string {
   }
   const glibc = /GLIBC_([\d.]+)' not found/.exec(message);
   if (glibc) {
-    return `it needs glibc ${glibc[1]} or later. Use a newer Linux, ${ownBuild}`;
+    return `the addon needs glibc ${glibc[1]} or later. Use a newer Linux, ${ownBuild}`;
   }
   return `${message}. ${bundlers}`;
 }

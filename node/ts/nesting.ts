@@ -68,7 +68,8 @@ export async function runAsHolder<T>(target: Target, lease: Lease, work: () => P
   }
 }
 
-const IF_UNRELATED = "if the work does not await it, as when a work queue has started it in the work's async context";
+const IF_UNRELATED =
+  "if the work does not await the call, as when a work queue started the call in the work's async context";
 
 /** The ways a wait can end early. */
 interface Wait {
@@ -94,8 +95,7 @@ export async function waitFor<T>(
     const remedy = acceptsTimeout
       ? `give the call a finite timeoutMs ${IF_UNRELATED}`
       : "make the call after the work has ended";
-    const passOn =
-      "remove one of the two calls and pass the guard on, since a lock and a key with the same name are one";
+    const passOn = "remove one of the two calls and pass the guard on, since locks and keys share a namespace";
     throw deadlock(name, `${passOn}; or ${remedy}`);
   }
 

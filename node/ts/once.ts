@@ -203,7 +203,10 @@ export class AnyOnce implements CodedOnce<unknown> {
   ) {
     const { timeoutMs, fingerprint, encode, decode, ...others } = options;
     if (!encode !== !decode) {
-      throw new LeaselockError("pass both encode and decode, so that all callers get one result", "InvalidOptions");
+      throw new LeaselockError(
+        "pass both encode and decode, so that all callers get the same result",
+        "InvalidOptions",
+      );
     }
     this.key = key;
     this.#store = store;
