@@ -61,7 +61,9 @@ pub(crate) fn exit_code_if_busy(name: &str, wanted: u8) -> u8 {
     if wanted != 0 || !is_under_outer_once() {
         return wanted;
     }
-    format::print_status(&format!("{name}: busy, so no success for the outer --once"));
+    format::print_status(&format!(
+        "{name}: busy, so not counted as a success for the outer --once"
+    ));
     format::print_status("hint: wait for the lock, or move --skip-if-busy to the outer command");
     exit::UNFINISHED
 }
@@ -123,10 +125,12 @@ impl SelfDeadlock {
     /// Returns a message explaining why we won't wait for this lock.
     pub(crate) fn message(&self) -> String {
         let name = &self.info.name;
-        let outer = "the `leaselock` that this command runs under";
+        let outer = "an outer `leaselock`";
         match self.blocker {
-            Blocker::Holder => format!("{name} is held by {outer}, so it would wait for itself"),
-            Blocker::Waiter => format!("a waiter for {name} waits for {outer}"),
+            Blocker::Holder => format!(
+                "deadlock: {name} is held by {outer}, so this command would wait for itself"
+            ),
+            Blocker::Waiter => format!("deadlock: a waiter for {name} waits for {outer}"),
         }
     }
 }

@@ -99,8 +99,9 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
     // failure just as three do, but have one more store that can fail. Zero means the single
     // default store.
     if stores > 1 && stores.is_multiple_of(2) {
-        let message = format!("{stores} --store: a majority needs an odd number of stores");
-        let hint = "add or remove one: an even number tolerates no more failures";
+        let message =
+            format!("{stores} stores were given, but a majority needs an odd number of stores");
+        let hint = "add or remove one --store: an even number adds no fault tolerance";
         return Err(usage(message).hint(hint));
     }
 

@@ -100,7 +100,7 @@ fn add_hint_if_done(refusal: CliError, info: &LockInfo) -> CliError {
     if info.state != LockState::Done {
         return refusal;
     }
-    refusal.hint("this key has succeeded, and its success stays; `leaselock forget KEY` erases it")
+    refusal.hint("this key has succeeded; to erase its success, use `leaselock forget KEY`")
 }
 
 /// Shows the holder on the terminal and asks for confirmation. Returns the holder's token if the
@@ -148,7 +148,7 @@ fn consequence(holder: &HolderInfo, args: &BreakArgs) -> &'static str {
     if !holder.renewing {
         WITHOUT_RENEWALS
     } else if args.now {
-        "A live holder overlaps with the next one until its next renewal makes it stop."
+        "A live holder stops at its next renewal, and overlaps with the next holder until then."
     } else {
         "The holder stops at its next renewal. The next one waits for that, or for the lease to expire."
     }
@@ -161,10 +161,10 @@ async fn describe_current_state(store: &Store, args: &BreakArgs) -> String {
         Ok(info) if info.state == LockState::Held => format::lock_summary(&info),
         // The remaining arms treat an expired holder as gone, since anyone may take over.
         Ok(info) if info.kind == Some(Kind::Once) && info.done.is_none() => {
-            "it may be run again".to_owned()
+            "the key may be run again".to_owned()
         }
         Ok(_) => "the lock is free".to_owned(),
-        Err(_) => "the store does not say who holds it now".to_owned(),
+        Err(_) => "the lock's current state could not be read".to_owned(),
     }
 }
 

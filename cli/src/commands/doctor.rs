@@ -50,7 +50,10 @@ fn report(url: &str, diagnosis: &Diagnosis) -> String {
         diagnosis.findings.iter().partition(|finding| finding.verdict == Verdict::NotTried);
     lines.extend(tried.into_iter().map(finding_lines));
     if !skipped.is_empty() {
-        lines.push(format!("- {} more steps were not tried because of that", skipped.len()));
+        lines.push(format!(
+            "- {} more steps were not tried because of the problem above",
+            skipped.len()
+        ));
     }
 
     lines.push("\nWith these credentials:".to_owned());

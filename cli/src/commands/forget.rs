@@ -144,7 +144,7 @@ async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
         let mut lines = show::lines(&info);
         if failure.ended == EndReason::Expired {
             lines.push(
-                "The last run died or was cut off, which the history calls expired.".to_owned(),
+                "The last run died or was cut off; the history shows it as expired.".to_owned(),
             );
         }
         let is_confirmed = question::ask(&lines, question)?;
@@ -190,7 +190,7 @@ fn hint_without_success(info: &LockInfo) -> &'static str {
         // The work is still running. The operator probably wants to stop it, which `forget` never
         // does.
         LockState::Held if info.run().is_some() => {
-            "nothing was changed; `leaselock break KEY` stops a run that hangs"
+            "nothing was changed; to stop a hung run, use `leaselock break KEY`"
         }
         LockState::Expired if info.run().is_some() => {
             "nothing was changed; the next call takes over, or `leaselock break KEY` removes that run"

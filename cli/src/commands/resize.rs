@@ -21,7 +21,7 @@ pub(crate) async fn resize(global: &GlobalArgs, args: &ResizeArgs) -> Result<u8,
                 "check the name; a new semaphore gets its limit from the first `run --limit`",
             ),
             ErrorKind::LimitMismatch => CliError::from(error)
-                .hint("someone else just resized it; repeat the command to override that"),
+                .hint("the limit was just changed; repeat the command to override that change"),
             _ => error.into(),
         });
     }

@@ -115,7 +115,7 @@ impl From<Error> for CliError {
 /// own.
 fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
     match kind {
-        ErrorKind::InvalidName => (USAGE, Some("a name looks like etl/nightly")),
+        ErrorKind::InvalidName => (USAGE, Some("use a name such as etl/nightly")),
         // A duration is out of range, or two options conflict. The message says which.
         ErrorKind::InvalidOptions => (USAGE, None),
         ErrorKind::InvalidUrl => {
@@ -143,7 +143,9 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
             Some("try again later; if the store is slow, a longer --ttl allows slower requests"),
         ),
         // A write got no clear response, and may or may not have been applied.
-        ErrorKind::Unconfirmed => (UNAVAILABLE, Some("repeat the command to find out")),
+        ErrorKind::Unconfirmed => {
+            (UNAVAILABLE, Some("repeat the command to find out whether the write was applied"))
+        }
         ErrorKind::MissingCredentials => (
             DENIED,
             Some("set the provider's environment variables, or pass --store-option KEY=VALUE"),
@@ -152,11 +154,13 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
             (DENIED, Some("allow reading, writing and listing under the prefix"))
         }
         // The bucket or container doesn't exist, or the directory is missing or unusable.
-        ErrorKind::StoreNotFound => (CONFIGURATION, Some("create it, or correct --store")),
+        ErrorKind::StoreNotFound => {
+            (CONFIGURATION, Some("create the bucket, container or directory, or correct --store"))
+        }
         // The store check found that conditional writes don't work.
         ErrorKind::UnfitStore => (
             CONFIGURATION,
-            Some("do not keep locks there: --no-check only hides that two holders are possible"),
+            Some("do not keep locks in this store: --no-check only hides the risk of two holders"),
         ),
         // The record is corrupt, too large or from a newer version. It counts as held, so waiting
         // wouldn't help. Whether a break is safe depends on the cause, so the library provides the

@@ -383,7 +383,7 @@ impl<'a> Supervisor<'a> {
                 if self.config.policy.stops_child() {
                     let left = format::duration(self.deadlines.first().left(Timestamp::now()));
                     self.inform(&format!(
-                        "the lease is not renewed while stopped: it has {left} left"
+                        "the lease is not renewed while leaselock is suspended: it has {left} left"
                     ));
                 }
                 // This stops us until the user types `fg` or `bg`.

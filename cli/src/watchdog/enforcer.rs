@@ -408,7 +408,7 @@ impl Enforcer {
         if self.is_stuck() {
             // SIGKILL didn't work, and waiting could take forever, so report the exit and let the
             // lock be released. Warn the user, as these processes may overlap with the next holder.
-            self.warn_with_names("cannot stop processes in the background");
+            self.warn_with_names("cannot stop background processes");
         } else if self.policy.stops_child() {
             // The remaining processes are being terminated, or soon will be.
             return None;

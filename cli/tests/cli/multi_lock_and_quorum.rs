@@ -457,8 +457,8 @@ fn conflicting_options_are_64_and_no_store_is_opened() {
     let run = ["lock", "--", "true"];
     let with = |options: &[&'static str]| [&["run"], options, &run].concat();
     let mut cases = vec![
-        (&two, with(&[]), "2 --store: "),
-        (&four, with(&["-n"]), "4 --store: "),
+        (&two, with(&[]), "2 stores were given"),
+        (&four, with(&["-n"]), "4 stores were given"),
         (&three, with(&["second"]), "several LOCKs"),
         (&three, vec!["elect", "lock", "--", "true"], "election"),
         (&three, vec!["ls"], "several --store"),

@@ -131,7 +131,7 @@ fn skipped_inner_command_is_no_success_of_the_outer_key() {
         let output = script_below(&sandbox, outer, script);
 
         assert_code(&output, 122);
-        assert!(stderr(&output).contains("no success for the outer"), "{script}: {output:?}");
+        assert!(stderr(&output).contains("as a success for the outer"), "{script}: {output:?}");
         assert_eq!(sandbox.state("job"), "failed", "{script}");
     }
 }
@@ -224,7 +224,7 @@ fn outer_lock_is_busy_for_a_limited_wait() {
         let sandbox = Sandbox::new();
         let output = below(&sandbox, "x", inner);
         assert_code(&output, code);
-        assert!(stderr(&output).contains("runs under"), "{}", stderr(&output));
+        assert!(stderr(&output).contains("an outer `leaselock`"), "{}", stderr(&output));
         assert!(!sandbox.file("ran").exists());
     }
 }

@@ -174,7 +174,7 @@ fn cmd_stopped_for_too_long_does_not_continue_after_the_next_holder() {
     line_of(&sandbox.file("beats"));
     terminal.press("C-z");
     terminal.wait_to_see("Stopped");
-    assert!(terminal.screen().contains("is not renewed while stopped"));
+    assert!(terminal.screen().contains("is not renewed while leaselock"));
     // The next holder fails if `beats` grows while it holds the lock.
     let script = "beats=$(wc -c < beats); sleep 0.2; [ $(wc -c < beats) = $beats ]";
     assert_code(&sandbox.output(&["run", "-q", "-w", "60s", "a", "--", "sh", "-c", script]), 0);

@@ -125,7 +125,7 @@ fn deliver_handle(
         // Other subcommands ignore a closed pipe. Here the caller would miss the handle that it
         // asked for, and might never release the lock.
         Ok(Delivery::NoReader) => {
-            CliError::new(exit::INTERNAL, "nobody reads the holder's id from stdout")
+            CliError::new(exit::INTERNAL, "cannot print the holder's id: stdout is closed")
         }
         Err(failure) => failure,
     };
@@ -263,7 +263,7 @@ async fn open_store_of_handle(
             format::printable(&handle.store),
             store.url()
         );
-        return Err(CliError::new(exit::USAGE, message).hint("name the lock's store"));
+        return Err(CliError::new(exit::USAGE, message).hint("pass the lock's store with --store"));
     }
     Ok(store)
 }

@@ -85,7 +85,8 @@ pub(super) fn plan_job<'a>(
     let shortest_lease = args.ttl.min(args.max_hold.unwrap_or(Duration::MAX));
     let StopArgs { on_lost, kill_grace, max_pause } = args.stop;
     let policy = StopPolicy::new(on_lost, shortest_lease, kill_grace).map_err(|text| {
-        CliError::new(exit::USAGE, text).hint("`leaselock config` shows the source of each")
+        CliError::new(exit::USAGE, text)
+            .hint("`leaselock config` shows where each of these options is set")
     })?;
 
     // Don't capture stderr if it's a terminal: with a pipe, the child would lose its colours and

@@ -51,7 +51,7 @@ pub(crate) async fn retire(global: &GlobalArgs, args: &RetireArgs) -> Result<u8,
         Ok(()) => {}
         // Replace the usual hint for `NotHeld`, which is about holders.
         Err(error) if error.kind() == ErrorKind::NotHeld => {
-            return Err(CliError::from(error).hint("`leaselock status` shows that list"));
+            return Err(CliError::from(error).hint("`leaselock status` lists the scheduled jobs"));
         }
         Err(error) => return Err(error.into()),
     }
@@ -109,7 +109,7 @@ fn print_remarks(overview: &Overview, store: &Store) {
     }
     // Name the store, because the wrong store looks exactly like one in which no job has started.
     if overview.jobs.is_empty() {
-        let advice = "check that address, and that a job has been started with --once-per";
+        let advice = "check the store URL, and that a job has been started with --once-per";
         format::print_status(&format!("no scheduled job is listed in {}; {advice}", store.url()));
     } else if overview.jobs.iter().any(|job| job.health == Health::Absent) {
         format::print_status(&format!("the store is {}", store.url()));
