@@ -193,7 +193,7 @@ impl LeaseState {
     pub(crate) fn under_ticket(self, ticket: Arc<Self>) -> Self {
         debug_assert!(
             matches!(self.validity_source, ValiditySource::OwnRenewals),
-            "a lease has one basis"
+            "a lease has one source of validity"
         );
         // Inherit the ticket's setting. If the ticket survived an outage and this lease didn't, the
         // ticket would keep the lost lease's entry alive.
@@ -262,7 +262,7 @@ impl LeaseState {
     pub(crate) fn with_members(mut self, needed: usize, members: Vec<Arc<Self>>) -> Self {
         debug_assert!(
             matches!(self.validity_source, ValiditySource::OwnRenewals),
-            "a lease has one basis"
+            "a lease has one source of validity"
         );
         let allows_late_renewals =
             members.iter().all(|member| member.inner.lock().allows_late_renewals);

@@ -231,10 +231,10 @@ takeovers  expired leases that a waiter took over, from the logs of the commands
 losses     lost leases, from the logs of their holders
 resolved   writes without a clear response whose outcome the command found out / all such writes
 stale      entries and pieces of work that the checker refused by their tokens, or because other
-           workers had taken the room
+           workers had taken the capacity
 outlived   allowed: workers that were alive when a successor entered, because both guards were
            frozen or killed + because the store had lost the record
-overlaps   workers that were alive and guarded when a successor entered without room: must be 0
+overlaps   workers that were alive and guarded when a successor entered without capacity: must be 0
 once       work that runs once: recorded results + runs that found a result and did not work
 wait       longest time in seconds from the kill of a holder to the next entry: without network
            faults, with the promised bound (1.02 x TTL + 50 ms, twice where a waiter watches two
