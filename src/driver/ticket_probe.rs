@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use object_store::path::Path;
+use proto::lease::RENEWALS_PER_TTL;
 use proto::machine::{Snapshot, TicketLiveness, Update};
 use proto::protocol::expiry::{Expiry, TicketStatus, TicketStatuses, ticket};
 use proto::record::{HolderEntry, RecordError};
@@ -146,7 +147,8 @@ impl TicketProbe<'_> {
     /// alive, should have renewed it again, and so when another read becomes worthwhile.
     fn liveness(&self, snapshot: &Snapshot, until: BootTime) -> TicketLiveness {
         // If the entry has no hint, assume the default renewal interval.
-        let interval = snapshot.holder().and_then(HolderEntry::renews_in).unwrap_or(self.ttl / 3);
+        let hint = snapshot.holder().and_then(HolderEntry::renews_in);
+        let interval = hint.unwrap_or(self.ttl / RENEWALS_PER_TTL);
         TicketLiveness { until, renewed_by: snapshot.last_seen().plus(interval) }
     }
 

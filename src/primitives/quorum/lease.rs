@@ -21,8 +21,8 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
-use proto::lease::until_renewal;
 use proto::lease::{LeaseOp, LossReason, ReleaseKind, ReleaseOutcome, lost};
+use proto::lease::{RENEWALS_PER_TTL, until_renewal};
 use proto::protocol::expiry::holder_validity;
 use proto::record::Explanation;
 use proto::types::error::{Error, ErrorKind, Result};
@@ -167,7 +167,7 @@ impl CompositeTask {
     fn next_repair(&self) -> BootTime {
         let context = self.round.context();
         let config = &context.member_config;
-        let every = config.renew_every.unwrap_or(config.ttl / 3);
+        let every = config.renew_every.unwrap_or(config.ttl / RENEWALS_PER_TTL);
         context.clock().now().boot.plus(until_renewal(every, &*context.coordinator().store.rng))
     }
 

@@ -28,6 +28,14 @@ pub const DEFAULT_TTL: Duration = Duration::from_secs(30);
 /// but would keep the caller waiting longer on a hung request.
 pub const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// A lease's request timeout is its TTL divided by this, so that there's still time to retry after
+/// a hung renewal.
+pub const REQUEST_TIMEOUTS_PER_TTL: u32 = 6;
+
+/// The default renewal interval is the TTL divided by this, which leaves time for a second renewal
+/// if one fails. For short TTLs, `default_renewal_interval` chooses a longer interval.
+pub const RENEWALS_PER_TTL: u32 = 3;
+
 /// Google Cloud Storage and R2 accept about one write per second per object. The default renewal
 /// interval stays well within that limit if the TTL allows it.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
@@ -41,8 +49,7 @@ pub struct LeaseConfig {
     pub renew_every: Option<Duration>,
     /// The lease is reported as at risk after this long without an acknowledged renewal.
     pub at_risk_after: Duration,
-    /// The timeout for a single request. This is a sixth of the TTL, so that there's still time to
-    /// retry after a hung renewal.
+    /// The timeout for a single request. See [`REQUEST_TIMEOUTS_PER_TTL`].
     pub request_timeout: Duration,
     /// The `max_hold` option: how long the lease may be held in total.
     pub max_hold: Option<Duration>,
@@ -85,7 +92,7 @@ impl LeaseConfig {
             // even due, and a healthy lease would be at risk for much of every interval. In that
             // case, wait until the latest time that the renewal can be due.
             at_risk_after: (ttl / 2).max(with_most_jitter(renew_every)),
-            request_timeout: ttl / 6,
+            request_timeout: ttl / REQUEST_TIMEOUTS_PER_TTL,
             max_hold: None,
             owner: Owner::default(),
             payload: None,
@@ -129,17 +136,17 @@ fn with_most_jitter(interval: Duration) -> Duration {
 /// Returns the time budgeted for one request to a healthy store, for a lease of `ttl`. This is 5 s,
 /// capped at the request timeout (a sixth of the TTL).
 pub fn request_allowance(ttl: Duration) -> Duration {
-    USUAL_REQUEST.min(ttl / 6)
+    USUAL_REQUEST.min(ttl / REQUEST_TIMEOUTS_PER_TTL)
 }
 
-/// Returns a third of the TTL, which leaves time for a second renewal if one fails.
+/// Returns a third of the TTL. See [`RENEWALS_PER_TTL`].
 ///
 /// For TTLs below 6 s, that would exceed the write rate that some stores accept. We then use 2 s or
 /// two fifths of the TTL, whichever is less. Even with jitter, the renewal is still due before the
 /// lease becomes at risk, at half the TTL.
 fn default_renewal_interval(ttl: Duration) -> Duration {
     let shortest = MIN_RENEWAL_INTERVAL.min(ttl / 5 * 2);
-    (ttl / 3).max(shortest)
+    (ttl / RENEWALS_PER_TTL).max(shortest)
 }
 
 /// Rejects an interval so long that a renewal might be acknowledged only after the deadline, which

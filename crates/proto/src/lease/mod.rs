@@ -8,7 +8,8 @@ mod ops;
 mod poll_policy;
 
 pub use config::{
-    DEFAULT_REQUEST_TIMEOUT, DEFAULT_TTL, LeaseConfig, request_allowance, until_renewal,
+    DEFAULT_REQUEST_TIMEOUT, DEFAULT_TTL, LeaseConfig, RENEWALS_PER_TTL, REQUEST_TIMEOUTS_PER_TTL,
+    request_allowance, until_renewal,
 };
 pub use loss::{LossReason, lost};
 pub use ops::{LeaseOp, ReleaseKind, ReleaseOutcome};

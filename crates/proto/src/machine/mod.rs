@@ -62,7 +62,10 @@ mod updates;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lease::{DEFAULT_REQUEST_TIMEOUT, LeaseConfig, LeaseOp, ReleaseKind, ReleaseOutcome};
+use crate::lease::{
+    DEFAULT_REQUEST_TIMEOUT, LeaseConfig, LeaseOp, REQUEST_TIMEOUTS_PER_TTL, ReleaseKind,
+    ReleaseOutcome,
+};
 use crate::machine::acquire::{
     Acquirers, Earlier, Next, Resolution, Round, SentFor, View, Withdrawn,
 };
@@ -643,8 +646,8 @@ impl RecordMachine {
         // Open a priority ticket here rather than on the conflict, which may have made another
         // write unnecessary.
         if self.writer_of(&pending).is_some() && self.queue.is_usable(cx.now.boot) {
-            // The request timeout is a sixth of the TTL, so this recovers the shortest TTL in use.
-            let ttl = self.request_timeout() * 6;
+            // Recover the shortest TTL in use from the shortest request timeout.
+            let ttl = self.request_timeout() * REQUEST_TIMEOUTS_PER_TTL;
             self.priority.open_if_due(ttl, &self.snapshot, &mut self.tickets, &mut self.outbox, cx);
         }
 

@@ -10,11 +10,17 @@ use crate::types::time::{BootTime, WallTime};
 /// the store's clock. This value balances those costs against the extra requests.
 const MAX_EXTRAPOLATION: Duration = Duration::from_secs(30);
 
+/// Another clock gains at most the elapsed time divided by this. The protocol assumes that clock
+/// rates differ by at most 13%, and one seventh is slightly more.
+const GAIN_DIVISOR: u32 = 7;
+
+/// Another clock loses at most the elapsed time divided by this. If our clock runs at 8/7 of its
+/// rate, it runs at 7/8 of ours.
+const LOSS_DIVISOR: u32 = GAIN_DIVISOR + 1;
+
 /// Returns the most that another clock can gain on ours while ours advances by `elapsed`.
-///
-/// The protocol assumes that clock rates differ by at most 13%, and one seventh is slightly more.
 pub fn max_drift(elapsed: Duration) -> Duration {
-    elapsed / 7
+    elapsed / GAIN_DIVISOR
 }
 
 /// Lower and upper bounds on the store's time at one instant of our monotonic clock.
@@ -52,7 +58,7 @@ impl StoreTimeBounds {
             return None;
         }
         Some(Self {
-            at_least: self.at_least.plus(elapsed - elapsed / 8),
+            at_least: self.at_least.plus(elapsed - elapsed / LOSS_DIVISOR),
             at_most: self.at_most.plus(elapsed + max_drift(elapsed)),
             // If `now` is before `at`, the bounds haven't moved, and still hold only at `at`.
             at: now.max(self.at),

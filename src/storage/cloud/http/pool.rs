@@ -20,6 +20,8 @@ use object_store::ClientOptions;
 use object_store::client::{
     ClientConfigKey, HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
 };
+use proto::lease::REQUEST_TIMEOUTS_PER_TTL;
+use proto::record::MIN_TTL;
 use proto::types::error::{Error, with_causes};
 
 use crate::runtime::clock::{BootTime, Clock};
@@ -37,6 +39,9 @@ use crate::storage::transport::transfers::{LARGE_DOWNLOAD, StreamLargeBody};
 /// short leases would leave a dead pool in use. An unnecessary replacement only costs new
 /// handshakes.
 const SUSPICIOUS_SILENCE: Duration = Duration::from_millis(150);
+const _: () = assert!(
+    SUSPICIOUS_SILENCE.as_millis() < MIN_TTL.as_millis() / REQUEST_TIMEOUTS_PER_TTL as u128
+);
 /// The largest response body that we buffer, in bytes. This bounds the memory used by one response.
 /// Records and listings are smaller.
 const MAX_BUFFERED_BODY: usize = 8 << 20;

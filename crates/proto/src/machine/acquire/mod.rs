@@ -66,8 +66,11 @@ use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading, WallTime};
 
 /// The maximum backoff when an acquisition is near its deadline, because that caller expects an
-/// answer soon. On a slow store this is raised to two round trips.
+/// answer soon.
 const BRIEF_BACKOFF: Duration = Duration::from_millis(250);
+
+/// On a slow store, [`BRIEF_BACKOFF`] is raised to this many round trips.
+const BRIEF_BACKOFF_ROUND_TRIPS: u32 = 2;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Acquirers {
@@ -625,7 +628,7 @@ impl Acquirers {
 
 /// Returns `pause` if it's within [`BRIEF_BACKOFF`], or else a random pause that is.
 fn shortened(pause: Duration, cx: &Context<'_>) -> Duration {
-    let brief = BRIEF_BACKOFF.max(cx.env.store().round_trip * 2);
+    let brief = BRIEF_BACKOFF.max(cx.env.store().round_trip * BRIEF_BACKOFF_ROUND_TRIPS);
     if pause > brief { cx.env.rng().up_to(brief) } else { pause }
 }
 

@@ -42,6 +42,10 @@ use crate::types::error::{Error, ErrorKind};
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading};
 
+/// How many request allowances a last attempt may spend waiting for a ticket. The ticket's own
+/// timeout is derived from the TTL, and can be far longer than the caller meant to wait.
+const TICKET_WAIT_ALLOWANCES: u32 = 2;
+
 #[derive(Clone, Debug)]
 pub(in crate::machine) struct PendingAcquire {
     op: OpId,
@@ -531,13 +535,12 @@ impl PendingAcquire {
     /// chosen for the callers present when it was sent. With a long TTL the timeout can be hours,
     /// which must not hold up a caller with a shorter one.
     fn poll_is_stalled(&self, in_flight: &InFlight, cx: &mut Context<'_>) -> bool {
-        // A last attempt may be waiting for a ticket. The ticket's timeout is derived from the TTL,
-        // and can be far longer than this caller meant to wait.
+        // A last attempt may be waiting for a ticket.
         if let Wait::Until(deadline) = self.request.wait
             && self.waiter.awaits_queue()
             && !in_flight.is_checking_store()
         {
-            let allowance = self.request.config.request_allowance() * 2;
+            let allowance = self.request.config.request_allowance() * TICKET_WAIT_ALLOWANCES;
             if cx.poll_deadline(deadline.max(self.snapshot_requested.boot).plus(allowance)) {
                 return true;
             }

@@ -16,7 +16,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::lease::PollPolicy;
+use crate::lease::{PollPolicy, RENEWALS_PER_TTL};
 use crate::protocol::admission::queue::{ListedTicket, MAX_OWN_LEASES};
 use crate::record::{HolderEntry, Kind, Mode, Record, Ticket, hold_times};
 use crate::types::rng::Randomness;
@@ -118,7 +118,7 @@ fn has_many_tickets(record: &Record) -> bool {
 /// until it notices. So it polls at least as often as it renews the ticket, which costs far more
 /// anyway.
 pub(in crate::machine) fn longest_pause_with(ticket: &Ticket) -> Duration {
-    ticket.waiting_ttl() / 3
+    ticket.waiting_ttl() / RENEWALS_PER_TTL
 }
 
 /// The poll schedule shared by this process's waiters for one lock.

@@ -40,7 +40,7 @@ use crate::machine::outbox::Outbox;
 use crate::machine::queueing::{OwnTickets, Queue};
 use crate::machine::snapshot::{NOT_PROVEN_OLD, Snapshot};
 use crate::protocol::admission::quorum::{is_vote, join};
-use crate::protocol::expiry::ExpiryRule;
+use crate::protocol::expiry::{ExpiryRule, until_first_renewal};
 use crate::protocol::lock::{self, AcquireDecision, AcquireParams};
 use crate::record::{Kind, OnceResult, Record};
 use crate::types::error::Result;
@@ -474,7 +474,8 @@ impl Decider<'_> {
         // The write is useless after half a TTL (the entry would be too old to trust) or after the
         // caller's deadline. Even a last attempt still gets the usual time for one request, though.
         let request = self.acquire.request();
-        let useful_until = request.wait.clamp_to_deadline(cx.after(request.config.ttl / 2));
+        let too_old_at = cx.after(until_first_renewal(request.config.ttl));
+        let useful_until = request.wait.clamp_to_deadline(too_old_at);
         let deadline = useful_until.max(cx.after(request.config.request_allowance()));
 
         self.batch.push(record, request.id, Mutation::Acquire, deadline);

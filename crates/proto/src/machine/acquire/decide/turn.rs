@@ -38,6 +38,11 @@ const GRACE: Duration = Duration::from_secs(1);
 /// would otherwise outlast it, and the next waiter's write would conflict with every release.
 const GRACE_ROUND_TRIPS: u32 = 5;
 
+/// We wait this many times [`grace`] for a priority ticket to disappear. It usually disappears too
+/// soon to justify a ticket of our own, and a caller that doesn't wait shouldn't get "busy" from a
+/// lock with capacity.
+const PRIORITY_WAIT_GRACES: u32 = 2;
+
 /// With at most this many tickets ahead, a waiter's turn may come before its next poll.
 const NEAR_THE_FRONT: usize = 3;
 
@@ -366,11 +371,9 @@ impl Decider<'_> {
             if !self.batch.is_empty() {
                 return Some(Next::Sleep);
             }
-            // Wait briefly for a priority ticket. It usually disappears too soon to justify a
-            // ticket of our own, and a caller that doesn't wait shouldn't get "busy" from a lock
-            // with capacity.
             if earlier.has_priority() {
-                let until = self.acquire.waiter_mut().0.on_paused(cx.now.boot).plus(grace(cx) * 2);
+                let pause = grace(cx) * PRIORITY_WAIT_GRACES;
+                let until = self.acquire.waiter_mut().0.on_paused(cx.now.boot).plus(pause);
                 if cx.now.boot < until {
                     return Some(Next::Blocked(until));
                 }

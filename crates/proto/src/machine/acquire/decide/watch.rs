@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use super::turn::grace;
 use super::{Decider, Next};
+use crate::lease::RENEWALS_PER_TTL;
 use crate::machine::batch::Mutation;
 use crate::machine::context::Context;
 use crate::protocol::admission::queue::MAX_OWN_LEASES;
@@ -19,6 +20,14 @@ use crate::protocol::admission::without_expired;
 use crate::protocol::expiry::{TicketStatuses, takeover_delay};
 use crate::record::{HolderEntry, Record, Ticket};
 use crate::types::time::BootTime;
+
+/// We check on a priority ticket once the queue has stalled for [`grace`] divided by this. The
+/// ticket's owner needs only a few round trips, and blocks the whole queue.
+const PRIORITY_GRACE_DIVISOR: u32 = 8;
+
+/// If listings have no ages, we check the tickets ahead of us this many times per TTL, using the
+/// shortest of their TTLs.
+const CHECKS_PER_TTL_WITHOUT_AGES: u32 = 4;
 
 impl Decider<'_> {
     /// Returns the step, if any, that the waiter with `ticket` must take to keep the queue moving.
@@ -121,10 +130,9 @@ impl Decider<'_> {
         let may_look_expired = predecessor.time_left().is_some_and(|left| listed_for >= left);
 
         let stalled_after = match in_its_way {
-            // A priority ticket's owner needs only a few round trips, and blocks the whole queue.
-            _ if predecessor.ticket.has_priority() => grace(cx) / 8,
+            _ if predecessor.ticket.has_priority() => grace(cx) / PRIORITY_GRACE_DIVISOR,
             Some(record) => {
-                let usual = predecessor.ticket.waiting_ttl() / 3;
+                let usual = predecessor.ticket.waiting_ttl() / RENEWALS_PER_TTL;
                 self.until_first_watch(record, cx).map_or(usual, |time| time.min(usual))
             }
             None => grace(cx),
@@ -139,8 +147,9 @@ impl Decider<'_> {
 
         let unmoved_since = self.queue.unmoved_since(cx.now.boot);
         let watching_since = if lacks_ages { BootTime::default() } else { unmoved_since };
+        let check_interval = shortest_ttl / CHECKS_PER_TTL_WITHOUT_AGES;
         let is_due = waiter.has_queue_stalled(unmoved_since, stalled_after, self.view.snapshot)
-            || (lacks_ages && waiter.poll_watch_is_older(shortest_ttl / 4, self.view.snapshot, cx))
+            || (lacks_ages && waiter.poll_watch_is_older(check_interval, self.view.snapshot, cx))
             || waiter.poll_watched_expiry(watching_since, cx);
         if !is_due {
             return None;
