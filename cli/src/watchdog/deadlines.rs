@@ -27,6 +27,19 @@ const DEFAULT_GRACE: Duration = Duration::from_secs(5);
 /// tolerates a busier host, but leaves less time for a renewal.
 const MAX_MARGIN: Duration = Duration::from_millis(500);
 
+/// The grace period is at most the lease's length divided by this. See [`StopPolicy::new`].
+const MAX_GRACE_DIVISOR: u32 = 3;
+/// On a short lease, the default grace period is half the maximum, which leaves time to retry a
+/// failed renewal.
+const DEFAULT_GRACE_DIVISOR: u32 = 2 * MAX_GRACE_DIVISOR;
+/// The margin is at most the lease's length divided by this. A fixed margin would use up most of a
+/// short lease.
+const MARGIN_DIVISOR: u32 = 20;
+
+// SIGTERM must not come before half the TTL, and a holder trusts its lease for 0.9 TTL. So the
+// margin and the grace period must add up to less than 0.4 TTL, or 24 s of a 60 s lease.
+const _: () = assert!(60_000 / MARGIN_DIVISOR + 60_000 / MAX_GRACE_DIVISOR < 24_000);
+
 /// When the child gets each signal, unless the lease is renewed first. A signal disabled by
 /// `--on-lost` is set to [`Timestamp::NEVER`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,9 +89,9 @@ impl StopPolicy {
         shortest_lease: Duration,
         grace: Option<Duration>,
     ) -> Result<Self, String> {
-        // A sixth is half the maximum, which leaves time to retry a failed renewal.
-        let grace = grace.unwrap_or_else(|| DEFAULT_GRACE.min(shortest_lease / 6));
-        if grace > shortest_lease / 3 {
+        let grace =
+            grace.unwrap_or_else(|| DEFAULT_GRACE.min(shortest_lease / DEFAULT_GRACE_DIVISOR));
+        if grace > shortest_lease / MAX_GRACE_DIVISOR {
             return Err(format!(
                 "--kill-grace {} is more than a third of {}, the shorter of --ttl and --max-hold: \
                  CMD would be stopped before the lease is renewed",
@@ -87,9 +100,7 @@ impl StopPolicy {
             ));
         }
 
-        // A fixed margin would use up most of a short lease. With a twentieth, SIGTERM comes no
-        // earlier than 0.9 - 1/20 - 1/3 of the TTL, which is still more than half.
-        let margin = MAX_MARGIN.min(shortest_lease / 20);
+        let margin = MAX_MARGIN.min(shortest_lease / MARGIN_DIVISOR);
         Ok(Self { on_lost, grace, margin, max_pause: Duration::ZERO })
     }
 

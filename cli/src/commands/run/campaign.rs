@@ -257,11 +257,12 @@ async fn report_tickets(stores: &[Store], watchdog: &WatchdogHandle) -> Infallib
     // Most tickets are created early in a wait, so poll less often as time goes on.
     const FIRST_PAUSE: Duration = Duration::from_millis(20);
     const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+    const PAUSE_DIVISOR: u32 = 8;
 
     let started = Timestamp::now();
     let mut reported = Vec::new();
     loop {
-        clock::sleep((started.elapsed() / 8).clamp(FIRST_PAUSE, LONGEST_PAUSE)).await;
+        clock::sleep((started.elapsed() / PAUSE_DIVISOR).clamp(FIRST_PAUSE, LONGEST_PAUSE)).await;
         let tickets: Vec<_> = stores.iter().flat_map(Store::tickets).collect();
         if tickets != reported {
             watchdog.send(&ToWatchdog::Tickets(tickets.clone()));
