@@ -20,6 +20,8 @@ const STOPPED: &str = "the other process has stopped";
 /// How often to poll an object that the other process writes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RACING_TIME: Duration = Duration::from_secs(2);
+/// After each write in the race, we back off for up to this many times as long as the attempt took.
+const MAX_BACKOFF_FACTOR: f64 = 4.0;
 
 impl<E: Display> Check<'_, E> {
     /// Races against another process that calls this with the same prefix and `name`.
@@ -104,7 +106,7 @@ impl<E: Display> Check<'_, E> {
             let next = format!("{} {}", count(&text) + 1, self.store.random());
             won += u64::from(self.put_once(&counter, Some(&version), next.into()).await.is_ok());
             // Back off randomly, so that the side closer to the store doesn't win every time.
-            let factor = 4.0 * self.store.random() as f64 / u64::MAX as f64;
+            let factor = MAX_BACKOFF_FACTOR * self.store.random() as f64 / u64::MAX as f64;
             self.store.sleep(now().saturating_sub(began).mul_f64(factor)).await;
         }
         self.create(&self.key(id), &won.to_string()).await;

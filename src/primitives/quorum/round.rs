@@ -27,6 +27,10 @@ use crate::primitives::quorum::context::QuorumContext;
 use crate::primitives::quorum::tally::{Phase, RoundFailure, Tally};
 use crate::primitives::quorum::vote::{MemberReport, MemberVote};
 
+/// How many request allowances we wait for a majority after proposing. Our entries block other
+/// contenders, so we don't hold a minority for long.
+const PROPOSAL_ALLOWANCES: u32 = 2;
+
 type IndexedReport = (usize, MemberReport);
 
 #[derive(Debug)]
@@ -122,8 +126,7 @@ impl Round {
             // choose a deadline. `allowance` is the time budgeted for one request.
             let has_majority_responded = self.tally.has_majority_responded();
             let deadline = match (proposed_at, wait) {
-                // Our entries block other contenders, so don't hold a minority for long.
-                (Some(proposed_at), _) => Some(proposed_at.plus(allowance * 2)),
+                (Some(proposed_at), _) => Some(proposed_at.plus(allowance * PROPOSAL_ALLOWANCES)),
                 // A majority has responded and some are busy, so we can already report `Busy`.
                 (None, _) if has_majority_responded => Some(began.plus(allowance)),
                 // Allow time for one request, however short the caller's timeout is.

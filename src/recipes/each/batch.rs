@@ -20,10 +20,12 @@ use crate::recipes::each::settings::Settings;
 use crate::recipes::each::survey::{Polled, Survey};
 use crate::recipes::each::team::Team;
 
-/// The initial poll interval while waiting for other workers. It grows to a quarter of the time
-/// already waited. This is slower than polling a lock, because all of a batch's workers wait at the
-/// same time.
+/// The initial poll interval while waiting for other workers.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
+
+/// The poll interval grows to the time already waited divided by this. This is slower than polling
+/// a lock, because all of a batch's workers wait at the same time.
+const PAUSE_DIVISOR: u32 = 4;
 
 /// Roughly how long a survey takes per item on a fast store. There's no point in polling sooner.
 const SURVEY_TIME_PER_ITEM: Duration = Duration::from_micros(250);
@@ -648,7 +650,7 @@ impl Batch {
         let now = self.settings.now();
         self.waiting_since.get_or_insert(now);
         let (shortest, longest) = self.settings.options.polling.bounds();
-        let pause = (self.waited() / 4).max(at_least).max(shortest).min(longest);
+        let pause = (self.waited() / PAUSE_DIVISOR).max(at_least).max(shortest).min(longest);
         self.paused_until = Some(now.plus(pause));
     }
 

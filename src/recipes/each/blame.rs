@@ -41,9 +41,17 @@ const DOUBTFUL_AFTER: u32 = 3;
 /// polls at least this often, so each has had a chance to take the item.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The minimum interval between probes. The interval grows to a quarter of the time that the worker
-/// has been failing, so even a long batch gets only a few dozen probes.
+/// Replaces [`IDLE_TIMEOUT`] if other workers have succeeded and this one hasn't. They may be
+/// waiting too, after failing one bad item each. They must go first, even if their wait started one
+/// poll later than ours.
+const LONG_IDLE_TIMEOUT: Duration = IDLE_TIMEOUT.saturating_mul(3);
+
+/// The minimum interval between probes.
 const SHORTEST_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The interval between probes grows to the time that the worker has been failing divided by this,
+/// so even a long batch gets only a few dozen probes.
+const PROBE_INTERVAL_DIVISOR: u32 = 4;
 
 /// The attempt history of an item that has had unsuccessful attempts, but fewer than the limit.
 #[derive(Clone, Copy, Debug)]
@@ -222,7 +230,8 @@ impl Blame {
         }
         let streak = self.streak.get_or_insert(Streak { failures: 0, began: now, next_probe: now });
         streak.failures = streak.failures.saturating_add(1);
-        streak.next_probe = now.plus(SHORTEST_PROBE_INTERVAL.max(now.since(streak.began) / 4));
+        let interval = now.since(streak.began) / PROBE_INTERVAL_DIVISOR;
+        streak.next_probe = now.plus(SHORTEST_PROBE_INTERVAL.max(interval));
 
         // Restart the idle timer, to give other workers time to notice this failure. Don't do so
         // for probes: they tell the others nothing new, and would stop a lone worker from ever
@@ -286,9 +295,7 @@ impl Blame {
         }
         match (self.has_succeeded, self.others) {
             (true, Others::Unseen) => Duration::ZERO,
-            // The other workers may be waiting too, after failing one bad item each. They must go
-            // first, even if their wait started one poll later than ours.
-            (false, Others::Succeeding) => 3 * IDLE_TIMEOUT,
+            (false, Others::Succeeding) => LONG_IDLE_TIMEOUT,
             // Even if we've seen no other workers, some may be about to start.
             _ => IDLE_TIMEOUT,
         }

@@ -28,7 +28,7 @@ const MAX_CLOCK_TOLERANCE: Duration = Duration::from_secs(300);
 
 /// How far in the future a record's period may start, or its last write may be dated. A new
 /// `once_per` call applies the same limit to the period.
-const MAX_LEAD: Duration = Duration::from_secs(10 * 60);
+const MAX_LEAD: Duration = MAX_CLOCK_TOLERANCE.saturating_mul(2);
 
 /// The description of a run whose lease expired. We can't tell which of the two happened.
 const CRASH: &str = "died or was cut off";

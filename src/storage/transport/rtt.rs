@@ -15,6 +15,9 @@ use proto::storage::USUAL_REQUEST;
 /// The timeout is at least this multiple of the last response's latency. Latency varies, so a
 /// smaller margin would time out normal responses from a slow store.
 const MARGIN: u32 = 3;
+/// A response lowers the timeout by at most its value divided by this. Otherwise one fast response
+/// from a mostly slow store would make the following requests time out.
+const DECAY_DIVISOR: u32 = 8;
 /// How many responses the median covers. It reflects a lasting change after half this many.
 const WINDOW: usize = 9;
 
@@ -51,9 +54,7 @@ impl RttEstimator {
     /// Records a response that took `latency`. A slow response immediately raises the timeout to
     /// `MARGIN` times its latency, while fast ones lower it gradually.
     pub(super) fn on_response(&mut self, latency: Duration) {
-        // Lower the timeout by at most 1/8. Otherwise one fast response from a mostly slow store
-        // would make the following requests time out.
-        let decayed = self.timeout - self.timeout / 8;
+        let decayed = self.timeout - self.timeout / DECAY_DIVISOR;
         self.timeout = decayed.max(latency.saturating_mul(MARGIN));
 
         self.has_responded = true;
