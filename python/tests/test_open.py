@@ -24,7 +24,7 @@ from conftest import PATIENCE, eventually, unix_only, url_on
 def test_missing_directory_is_created_only_on_request(tmp_path):
     """Otherwise, if a network share weren't mounted, each machine would get its own locks."""
     url = f"file://{tmp_path}/share/locks"
-    with pytest.raises(leaselock.StoreNotFound, match="mount that.*create=true") as error:
+    with pytest.raises(leaselock.StoreNotFound, match="mount the share.*create=true") as error:
         leaselock.open(url)
     assert isinstance(error.value, FileNotFoundError) and not (tmp_path / "share").exists()
     with leaselock.open(url, create=True).lock("x"):

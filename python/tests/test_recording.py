@@ -77,7 +77,7 @@ def test_exit_waits_for_a_success_or_names_its_key(tmp_path, store_returns):
             locks.with_suffix(".gone").rename(locks)
         _, errors = process.communicate(timeout=PATIENCE)
 
-    assert ('"pay/7" was done, but this process exits' in errors) != store_returns
+    assert ('"pay/7" was done, but this process is exiting' in errors) != store_returns
     if store_returns:
         assert leaselock.open(f"file://{locks}").once("pay/7").run(ran_twice) == "receipt"
 
