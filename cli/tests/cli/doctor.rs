@@ -262,7 +262,7 @@ fn text_names_what_does_not_work_and_mentions_versioning() {
     ] {
         assert!(text.contains(expected), "{expected}: {text}");
     }
-    assert!(!text.contains("locks work"), "{text}");
+    assert!(!text.contains("this store can hold locks"), "{text}");
 }
 
 #[test]
