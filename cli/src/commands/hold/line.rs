@@ -33,7 +33,7 @@ impl Line {
             // There's no newline, so the program may have died mid-line. Truncation is detectable
             // in any other JSON value, but 12 could be the start of 1200.
             (b"finish", _) if line.last().is_some_and(u8::is_ascii_digit) => {
-                Self::Finish(Err("the input ended in the middle of the result".to_owned()))
+                Self::Finish(Err("the input ended within the result".to_owned()))
             }
             (b"finish", json) => Self::Finish(decode_result(json)),
             (b"fail", b"") => Self::Fail(None),
