@@ -130,7 +130,7 @@ impl SelfDeadlock {
             Blocker::Holder => format!(
                 "deadlock: {name} is held by {outer}, so this command would wait for itself"
             ),
-            Blocker::Waiter => format!("deadlock: a waiter for {name} waits for {outer}"),
+            Blocker::Waiter => format!("possible deadlock: a waiter for {name} waits for {outer}"),
         }
     }
 }

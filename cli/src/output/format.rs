@@ -219,7 +219,7 @@ pub(crate) fn quorum_summary(info: &QuorumInfo) -> String {
             duration(clock::age(holder.acquired_at)),
         ),
         // An entry in only a minority of the stores doesn't hold the lock, so don't name a holder.
-        None => format!("no holder of {} has a majority; {stores}", info.name),
+        None => format!("no holder of {} is known to have a majority; {stores}", info.name),
     }
 }
 

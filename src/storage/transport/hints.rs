@@ -118,7 +118,7 @@ fn explain_directory_error(error: &DirectoryError) -> Error {
         }
         DirectoryError::Damaged(..) => explained(
             UnreadableRecord,
-            "stop all processes that use the store before you repair it",
+            "stop all processes that use that path before you repair it",
         ),
         // Omit the key. The caller adds it to the message, and it may be very long.
         DirectoryError::IllegalKey(_, reason) => {
