@@ -30,12 +30,12 @@ const MIN_DELAY: Duration = Duration::from_millis(50);
 /// The minimum delay for the first request of its class, which may also have to fetch credentials
 /// and open a connection.
 const FIRST_DELAY: Duration = Duration::from_millis(350);
-/// A request is hedged after this many times the usual latency of its class, as a numerator and a
-/// denominator. A factor below 2.5 would hedge many requests that are about to complete.
-const DELAY_FACTOR: (u32, u32) = (5, 2);
+/// A request is hedged after this percentage of the usual latency of its class. Less would hedge
+/// many requests that are about to complete.
+const DELAY_PERCENT: u32 = 250;
 /// Until a class has been measured, its requests are hedged after this many round trips. Writes and
-/// listings take about twice as long as reads, so this is twice [`DELAY_FACTOR`].
-const FIRST_DELAY_ROUND_TRIPS: u32 = 2 * DELAY_FACTOR.0 / DELAY_FACTOR.1;
+/// listings take about twice as long as reads, so this is twice [`DELAY_PERCENT`].
+const FIRST_DELAY_ROUND_TRIPS: u32 = 2 * DELAY_PERCENT / 100;
 /// On average, at most one in this many requests is hedged.
 const REQUESTS_PER_COPY: u32 = 10;
 /// How many consecutive requests can be hedged when the budget is full.
@@ -84,9 +84,8 @@ impl Certainty {
 /// Returns how long to wait before hedging a request. `usual` is the typical latency of its class,
 /// if measured, and `round_trip` is the typical latency of a read.
 pub(super) fn delay(usual: Option<Duration>, round_trip: Duration) -> Duration {
-    let (numerator, denominator) = DELAY_FACTOR;
     match usual {
-        Some(usual) => (usual.saturating_mul(numerator) / denominator).max(MIN_DELAY),
+        Some(usual) => (usual.saturating_mul(DELAY_PERCENT) / 100).max(MIN_DELAY),
         None => round_trip.saturating_mul(FIRST_DELAY_ROUND_TRIPS).max(FIRST_DELAY),
     }
 }
