@@ -401,7 +401,7 @@ impl LockTarget {
             // Boxed so that this large, rarely used future doesn't bloat every acquisition.
             Some(dead_if) => Box::pin(dead_if.acquire(start, &config.owner, wait)).await,
         };
-        if wait != Wait::Try && matches!(outcome, Ok(AcquireOutcome::Busy(..)) | Err(_)) {
+        if wait != Wait::Try && matches!(outcome, Ok(AcquireOutcome::Busy { .. }) | Err(_)) {
             self.wait_for_withdrawal().await;
         }
         outcome.inspect(telemetry::report_if_busy)

@@ -69,7 +69,7 @@ impl DeadIf {
         // Only `Wait::Try` skipped the checks above. Here, failing to end a lease is an error,
         // because this caller can't get the lock by waiting. We try again even if no holder was
         // dead, and return that outcome even if the lock is still busy.
-        if wait == Wait::Try && matches!(outcome, AcquireOutcome::Busy(..)) {
+        if wait == Wait::Try && matches!(outcome, AcquireOutcome::Busy { .. }) {
             self.remove_dead(&record, waiter).await?;
             return start()?.reply().await;
         }

@@ -12,7 +12,12 @@ use crate::runtime::clock::BootTime;
 pub(crate) enum AcquireOutcome {
     Acquired(LockGuard),
     /// The lock wasn't acquired. See [`Reply::Busy`](proto::machine::Reply::Busy).
-    Busy(Box<Snapshot>, Option<BootTime>),
+    Busy {
+        snapshot: Box<Snapshot>,
+        until: BootTime,
+    },
+    /// Only for a quorum's pre-votes and votes. See [`Reply::Free`](proto::machine::Reply::Free).
+    Free(Box<Snapshot>),
     /// The work that was to run under the lease already has a stored result.
     Done(Box<OnceResult>),
 }
@@ -21,11 +26,13 @@ impl AcquireOutcome {
     /// Extracts the guard. Only for primitives that don't store results.
     ///
     /// # Errors
-    /// Fails if the lock was busy. The error refers to the lock as `name`.
+    /// Fails if the lock wasn't acquired. The error refers to the lock as `name`.
     pub(crate) fn into_guard(self, name: &str) -> Result<LockGuard> {
         match self {
             Self::Acquired(guard) => Ok(guard),
-            Self::Busy(snapshot, _) => Err(Error::busy(*snapshot.info(name))),
+            Self::Busy { snapshot, .. } | Self::Free(snapshot) => {
+                Err(Error::busy(*snapshot.info(name)))
+            }
             // Defensive: only `once` acquisitions can return a stored result.
             Self::Done(_) => Err(Error::new(ErrorKind::Internal, "a lock has a result")),
         }

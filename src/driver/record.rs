@@ -854,10 +854,12 @@ impl LockedRecord<'_> {
                     }
                 });
             }
-            // The caller can't wait any longer, or this was an unsuccessful quorum vote. We don't
-            // turn this into an error yet, because some callers need the snapshot.
-            (Caller::Acquire(reply_to), Ok(Reply::Busy(snapshot, until))) => {
-                self.defer_reply(reply_to, Ok(AcquireOutcome::Busy(snapshot, until)));
+            // We don't turn this into an error yet, because some callers need the snapshot.
+            (Caller::Acquire(reply_to), Ok(Reply::Busy { snapshot, until })) => {
+                self.defer_reply(reply_to, Ok(AcquireOutcome::Busy { snapshot, until }));
+            }
+            (Caller::Acquire(reply_to), Ok(Reply::Free(snapshot))) => {
+                self.defer_reply(reply_to, Ok(AcquireOutcome::Free(snapshot)));
             }
             // The `once` work already has a result, so there's no lease to acquire.
             (Caller::Acquire(reply_to), Ok(Reply::Done(result))) => {

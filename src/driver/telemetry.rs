@@ -21,7 +21,7 @@ pub(super) fn report_attempt() {
 
 /// Counts `outcome` if the acquisition ended because the lock was busy.
 pub(super) fn report_if_busy(outcome: &AcquireOutcome) {
-    if matches!(outcome, AcquireOutcome::Busy(..)) {
+    if matches!(outcome, AcquireOutcome::Busy { .. }) {
         metrics::counter!("leaselock_busy_total").increment(1);
     }
 }

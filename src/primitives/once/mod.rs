@@ -983,7 +983,9 @@ impl Once {
                 self.unrecorded.on_done(self.key());
                 Ok(Round::Done(done))
             }
-            AcquireOutcome::Busy(snapshot, _) => Err(Error::busy(*snapshot.info(self.key()))),
+            AcquireOutcome::Busy { snapshot, .. } | AcquireOutcome::Free(snapshot) => {
+                Err(Error::busy(*snapshot.info(self.key())))
+            }
         }
     }
 

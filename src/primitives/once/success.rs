@@ -334,10 +334,14 @@ impl Success {
             }
             // Another caller in this process acquired the key, and has given us its entry.
             _ if self.entry() != entry => Ok(Progress::Reacquired),
-            AcquireOutcome::Busy(snapshot, _) if !self.is_superseded(target) => {
+            AcquireOutcome::Busy { snapshot, .. } | AcquireOutcome::Free(snapshot)
+                if !self.is_superseded(target) =>
+            {
                 Err(Error::busy(*snapshot.info(&target.name)))
             }
-            AcquireOutcome::Busy(..) | AcquireOutcome::Done(_) => Ok(Progress::Superseded),
+            AcquireOutcome::Busy { .. } | AcquireOutcome::Free(_) | AcquireOutcome::Done(_) => {
+                Ok(Progress::Superseded)
+            }
         }
     }
 

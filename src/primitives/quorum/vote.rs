@@ -78,11 +78,9 @@ impl MemberVote {
         mut proposal: watch::Receiver<Option<FencingToken>>,
         report: impl Fn(MemberReport),
     ) {
-        // A pre-vote never acquires, so the outcome is `Busy` even for a free lock. It includes the
-        // end of a lease only if there is a holder.
         let snapshot = match self.try_acquire(Role::PreVote).await {
-            Ok(AcquireOutcome::Busy(snapshot, None)) => snapshot,
-            Ok(AcquireOutcome::Busy(snapshot, Some(until))) => {
+            Ok(AcquireOutcome::Free(snapshot)) => snapshot,
+            Ok(AcquireOutcome::Busy { snapshot, until }) => {
                 let info = snapshot.info(&self.target.name);
                 report(MemberReport::Busy { floor: snapshot.token_floor(), until, info });
                 return;
@@ -141,7 +139,9 @@ impl MemberVote {
     fn to_report(&self, outcome: Result<AcquireOutcome>) -> MemberReport {
         let name = &self.target.name;
         match outcome {
-            Ok(AcquireOutcome::Busy(snapshot, _)) => MemberReport::Refused(snapshot.info(name)),
+            Ok(AcquireOutcome::Busy { snapshot, .. } | AcquireOutcome::Free(snapshot)) => {
+                MemberReport::Refused(snapshot.info(name))
+            }
             Ok(other) => match other.into_guard(name) {
                 Ok(guard) => MemberReport::Acquired(guard),
                 Err(error) => MemberReport::Failed(error),

@@ -345,12 +345,16 @@ pub enum Event {
 pub enum Reply {
     /// The acquisition got its lease.
     Granted(Grant),
-    /// The acquisition didn't get the lock.
-    ///
-    /// With a time, the lock is held until then, or longer if its holders renew. Without a time,
-    /// the lock is free, and this was either a pre-vote or a vote for a token that was already
-    /// issued.
-    Busy(Box<Snapshot>, Option<BootTime>),
+    /// The acquisition didn't get the lock, because another holder or waiter is in the way.
+    Busy {
+        /// The record that the acquisition last saw.
+        snapshot: Box<Snapshot>,
+        /// The lock is held until this time, or longer if its holders renew.
+        until: BootTime,
+    },
+    /// The lock is free, but the acquisition didn't take it. Only two roles get this reply: a
+    /// [`Role::PreVote`], and a [`Role::Vote`] for a token that was already issued.
+    Free(Box<Snapshot>),
     /// The acquisition was for a key whose work already has this result.
     Done(Box<OnceResult>),
     /// A guard's operation is complete.

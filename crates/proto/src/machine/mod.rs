@@ -1138,7 +1138,8 @@ impl RecordMachine {
                 // entry was broken or outdated before it had a guard.
                 Resolution::Restart => self.restart_with_new_id(index, cx),
                 Resolution::ReportBusy => {
-                    let busy = Reply::Busy(self.snapshot.clone().into(), Some(cx.now.boot));
+                    let snapshot = self.snapshot.clone().into();
+                    let busy = Reply::Busy { snapshot, until: cx.now.boot };
                     self.finish_acquisition(index, Ok(busy), cx);
                 }
                 // A request has hung for too long.

@@ -242,7 +242,7 @@ fn lost_race_ends_a_single_attempt_as_busy() {
     talk.respond(Response::Write(WriteOutcome::Conflict(winner)));
 
     talk.expect_no_action();
-    assert!(matches!(talk.reply_to(op), Some(Reply::Busy(_, Some(_)))));
+    assert!(matches!(talk.reply_to(op), Some(Reply::Busy { .. })));
 }
 
 #[test]
@@ -255,7 +255,7 @@ fn race_that_another_task_loses_ends_a_single_attempt_too() {
     // The update goes first, and blocks the acquisition for as long as its writes keep conflicting.
     talk.expect_write_and_refuse(&held_by_another());
 
-    assert!(matches!(talk.reply_to(op), Some(Reply::Busy(_, Some(_)))));
+    assert!(matches!(talk.reply_to(op), Some(Reply::Busy { .. })));
 }
 
 #[test]
@@ -613,7 +613,7 @@ impl Conversation {
     fn outcomes(&mut self) -> Vec<(OpId, bool)> {
         let outcome = |event| match event {
             Event::Reply(op, Ok(Reply::Granted(_))) => Some((op, true)),
-            Event::Reply(op, Ok(Reply::Busy(..))) => Some((op, false)),
+            Event::Reply(op, Ok(Reply::Busy { .. })) => Some((op, false)),
             _ => None,
         };
         self.events().into_iter().filter_map(outcome).collect()
@@ -1495,7 +1495,7 @@ fn single_attempt_does_not_chase_tickets_that_appear_ahead_of_it() {
     talk.expect_listing_and_return(&[second]);
 
     talk.expect_no_action();
-    assert!(matches!(talk.reply_to(op), Some(Reply::Busy(..))));
+    assert!(matches!(talk.reply_to(op), Some(Reply::Busy { .. })));
 }
 
 /// Makes a single attempt on `record`, whose holders have all deleted their tickets. Only `waiter`
@@ -1587,7 +1587,7 @@ fn unlisted_permits_that_are_still_held_keep_a_single_attempt_from_overtaking() 
     let (mut talk, op, waiter) = attempt_beside_unlisted_permits(alive());
     talk.expect_ticket_reads(&[waiter], alive());
     talk.expect_no_action();
-    assert!(matches!(talk.reply_to(op), Some(Reply::Busy(..))));
+    assert!(matches!(talk.reply_to(op), Some(Reply::Busy { .. })));
 }
 
 #[test]
@@ -1597,7 +1597,7 @@ fn reader_behind_a_waiting_writer_reads_no_tickets_of_a_crowd_that_has_left() {
     let (mut talk, op) = attempt_after_a_crowd_has_left(reader(1), &record, &writer);
     talk.expect_ticket_reads(&[writer], alive());
     talk.expect_no_action();
-    assert!(matches!(talk.reply_to(op), Some(Reply::Busy(..))));
+    assert!(matches!(talk.reply_to(op), Some(Reply::Busy { .. })));
 }
 
 /// Returns whether the second waiter for `record` lists the queue again within 20 seconds if

@@ -573,12 +573,15 @@ impl Driver<'_> {
         match reply {
             Ok(Reply::Granted(lease)) => return self.grant(number, lease),
             _ if !self.circumstances.at.is_lock() => return self.outputs.push(Output::NotOpened),
-            Ok(Reply::Busy(snapshot, until)) if role == Role::PreVote => {
-                return self
-                    .outputs
-                    .push(Output::PreVoted(snapshot.token_floor(), until.is_none()));
+            Ok(Reply::Free(snapshot)) if role == Role::PreVote => {
+                let floor = snapshot.token_floor();
+                return self.outputs.push(Output::PreVoted { floor, is_free: true });
             }
-            Ok(Reply::Busy(snapshot, _)) => {
+            Ok(Reply::Busy { snapshot, .. }) if role == Role::PreVote => {
+                let floor = snapshot.token_floor();
+                return self.outputs.push(Output::PreVoted { floor, is_free: false });
+            }
+            Ok(Reply::Busy { snapshot, .. } | Reply::Free(snapshot)) => {
                 self.note(matches!(self.input, Input::Conflict(_)), Milestone::BusyAfterRace);
                 let has_deadline = matches!(self.config.program(id.process).wait, Wait::Until(_));
                 let is_read = matches!(self.input, Input::Read(..));

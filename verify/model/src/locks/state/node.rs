@@ -147,8 +147,11 @@ pub(crate) enum Output {
     Granted(Box<Guard>),
     /// The ticket couldn't be created.
     NotOpened,
-    /// A member's pre-vote result: an upper bound on its tokens, and whether it's free.
-    PreVoted(FencingToken, bool),
+    /// A member's pre-vote result. `floor` is an upper bound on its tokens.
+    PreVoted {
+        floor: FencingToken,
+        is_free: bool,
+    },
     Note(Note),
     /// A caller has learned that the run with this token has a result.
     Reported(FencingToken, Invariant),

@@ -125,7 +125,7 @@ impl World {
                         self.feed(state, Address::owner_of(id), Input::AllowLateRenewals);
                     }
                 }
-                Output::PreVoted(floor, is_free) => {
+                Output::PreVoted { floor, is_free } => {
                     self.count_pre_vote(state, at, *floor, *is_free)
                 }
                 Output::Note(note) => state.past.add(*note),

@@ -319,11 +319,12 @@ impl Decider<'_> {
         if let Role::Vote(proposed) = self.acquire.request().role
             && !is_vote(&record, proposed)
         {
-            return Next::Finish(Ok(Reply::Busy(snapshot.clone().into(), None)));
+            return Next::Finish(Ok(Reply::Free(snapshot.clone().into())));
         }
 
         if self.acquire.must_report_busy() {
-            return Next::Finish(Ok(Reply::Busy(snapshot.clone().into(), Some(cx.now.boot))));
+            let busy = Reply::Busy { snapshot: snapshot.clone().into(), until: cx.now.boot };
+            return Next::Finish(Ok(busy));
         }
 
         // If we can't use the queue, yield for a while to the waiter that set `wanted_since`, and
@@ -458,10 +459,9 @@ impl Decider<'_> {
         }
 
         // A pre-vote only asks whether it could write, and which token it would have to exceed. It
-        // must not write, or a round that can't win a majority would still lock this store. `Busy`
-        // without a time means that the lock is free.
+        // must not write, or a round that can't win a majority would still lock this store.
         if request.role == Role::PreVote {
-            return Some(Next::Finish(Ok(Reply::Busy(snapshot.clone().into(), None))));
+            return Some(Next::Finish(Ok(Reply::Free(snapshot.clone().into()))));
         }
         None
     }
@@ -518,7 +518,7 @@ impl Decider<'_> {
         if !wait.is_over(snapshot.last_seen()) {
             return self.read();
         }
-        self.finish_if_fresh(Ok(Reply::Busy(snapshot.clone().into(), Some(until))))
+        self.finish_if_fresh(Ok(Reply::Busy { snapshot: snapshot.clone().into(), until }))
     }
 
     /// Ends the acquisition with `reply`, which is based only on the snapshot. Reads first if the
