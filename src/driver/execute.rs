@@ -145,10 +145,10 @@ async fn perform(record: &RecordHandle, action: &Action) -> Option<Response> {
             Some(Response::TicketOpened(ticket.id, tickets::open(record, ticket).boxed().await))
         }
         Action::CloseTicket { ticket, deletes } => {
-            let is_deleted = tickets::close(record, ticket, *deletes).boxed().await;
-            Some(Response::TicketClosed(ticket.id, is_deleted))
+            let has_ended = tickets::close(record, ticket, *deletes).boxed().await;
+            Some(Response::TicketClosed { id: ticket.id, has_ended })
         }
-        Action::ListTickets(store_time, from) => {
+        Action::ListTickets { store_time, from } => {
             let listing =
                 list::tickets(record.store(), record.key(), *from, *store_time, LISTING_TIMEOUT);
             Some(Response::Tickets(Box::pin(listing).await))
@@ -303,8 +303,10 @@ fn failure_response(action: &Action, reason: &str) -> Option<Response> {
         Action::Write(_) => Some(Response::Write(WriteOutcome::Unknown(error))),
         Action::Query(..) => Some(Response::Query(Err(error))),
         Action::OpenTicket(ticket) => Some(Response::TicketOpened(ticket.id, Err(error))),
-        Action::CloseTicket { ticket, .. } => Some(Response::TicketClosed(ticket.id, false)),
-        Action::ListTickets(..) => Some(Response::Tickets(Err(error))),
+        Action::CloseTicket { ticket, .. } => {
+            Some(Response::TicketClosed { id: ticket.id, has_ended: false })
+        }
+        Action::ListTickets { .. } => Some(Response::Tickets(Err(error))),
         Action::RemoveTickets(..) => None,
     }
 }

@@ -876,7 +876,7 @@ impl LockedRecord<'_> {
             }
             (Caller::Release(reply_to), Err(error)) => self.finish_release(reply_to, Err(error)),
 
-            (Caller::Update(_, reply_to), Ok(Reply::Updated(snapshot, sent))) => {
+            (Caller::Update(_, reply_to), Ok(Reply::Updated { snapshot, sent })) => {
                 self.defer_reply(reply_to, Ok(Updated { snapshot: *snapshot, sent }));
             }
             (Caller::Update(_, reply_to), Err(error)) => self.defer_reply(reply_to, Err(error)),

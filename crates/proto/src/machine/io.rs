@@ -220,9 +220,13 @@ pub enum Action {
         /// Whether to also delete the ticket, instead of leaving it to expire.
         deletes: bool,
     },
-    /// List the queue, and answer with [`Response::Tickets`]. The fields are the store's time, if
-    /// known, and the time before which tickets may be omitted.
-    ListTickets(Option<StoreTimeBounds>, Option<WallTime>),
+    /// List the queue, and answer with [`Response::Tickets`].
+    ListTickets {
+        /// The store's time, if known.
+        store_time: Option<StoreTimeBounds>,
+        /// Tickets from before this time may be omitted.
+        from: Option<WallTime>,
+    },
     /// End these tickets of other processes if they have expired, and then delete them. This action
     /// has no response.
     RemoveTickets(Vec<Ticket>, Duration),
@@ -274,9 +278,13 @@ pub enum Response {
     Query(Result<QueryResult>),
     /// Whether the ticket with this id was created. Its object may exist even after an error.
     TicketOpened(HolderId, Result<()>),
-    /// We have stopped renewing the ticket with this id. The flag is `true` if the ticket has
-    /// ended.
-    TicketClosed(HolderId, bool),
+    /// We have stopped renewing a ticket.
+    TicketClosed {
+        /// The ticket's id.
+        id: HolderId,
+        /// Whether the ticket was ended, by a delete or a write. Otherwise it's left to expire.
+        has_ended: bool,
+    },
     /// The tickets in a listing, in any order.
     Tickets(Result<Vec<ListedTicket>>),
 }
@@ -361,9 +369,13 @@ pub enum Reply {
     Executed,
     /// A release is complete.
     Released(ReleaseOutcome),
-    /// An update is complete. Carries the resulting record and, if the update wrote, a timestamp
-    /// from before that write.
-    Updated(Box<Snapshot>, Option<ClockReading>),
+    /// An update is complete.
+    Updated {
+        /// The resulting record.
+        snapshot: Box<Snapshot>,
+        /// A timestamp from before the update's write, or `None` if the update didn't write.
+        sent: Option<ClockReading>,
+    },
 }
 
 /// Everything the driver needs to create a guard.

@@ -726,8 +726,8 @@ impl RecordMachine {
             Response::Write(outcome) => self.on_write_finished(outcome, cx),
             Response::Query(result) => self.on_query_finished(result, cx),
             Response::TicketOpened(id, result) => self.on_ticket_opened(id, result, cx),
-            Response::TicketClosed(id, is_deleted) => {
-                self.tickets.on_closed(id, is_deleted, &mut self.outbox);
+            Response::TicketClosed { id, has_ended } => {
+                self.tickets.on_closed(id, has_ended, &mut self.outbox);
                 self.priority.on_ticket_closed(id, &mut self.outbox);
             }
             Response::Tickets(Ok(tickets)) => {

@@ -47,7 +47,7 @@ impl Outbox {
     /// exit.
     pub(super) fn take_final_replies(&mut self) -> Vec<Event> {
         let is_final = |event: &mut Event| {
-            matches!(event, Event::Reply(_, Ok(Reply::Released(_) | Reply::Updated(..))))
+            matches!(event, Event::Reply(_, Ok(Reply::Released(_) | Reply::Updated { .. })))
         };
         self.events.extract_if(.., is_final).collect()
     }

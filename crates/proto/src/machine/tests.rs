@@ -334,7 +334,7 @@ fn waiter_takes_over_only_after_it_has_watched_the_holder_for_longer_than_its_tt
         match talk.next_action() {
             Some(Action::Read { .. }) => talk.respond(talk.not_modified()),
             Some(Action::OpenTicket(ticket)) => talk.acknowledge_ticket(&ticket),
-            Some(Action::ListTickets(..)) => talk.respond(Response::Tickets(Ok(Vec::new()))),
+            Some(Action::ListTickets { .. }) => talk.respond(Response::Tickets(Ok(Vec::new()))),
             Some(Action::Write(write)) if write.record.entry(id(99)).is_none() => break write,
             Some(Action::Write(_)) => talk.acknowledge_write(),
             Some(other) => panic!("{other:?}"),
@@ -934,7 +934,7 @@ impl Conversation {
     #[track_caller]
     fn expect_listing(&mut self) {
         let action = self.next_action();
-        assert!(matches!(action, Some(Action::ListTickets(..))), "{action:?}");
+        assert!(matches!(action, Some(Action::ListTickets { .. })), "{action:?}");
     }
 
     #[track_caller]
@@ -1080,7 +1080,7 @@ fn release_is_answered_only_after_its_ticket_is_deleted() {
     assert!(talk.expect_closing(&ticket));
     assert!(talk.reply_to(release).is_none());
 
-    talk.respond(Response::TicketClosed(ticket.id, true));
+    talk.respond(Response::TicketClosed { id: ticket.id, has_ended: true });
     assert!(matches!(talk.reply_to(release), Some(Reply::Released(ReleaseOutcome::Released))));
 }
 
@@ -1158,7 +1158,7 @@ fn waiter_that_gives_up_while_it_is_admitted_leaves_nothing_behind() {
     assert_eq!(record.history.last().unwrap().ended, EndReason::Abandoned);
     assert!(talk.machine.has_unflushed_writes());
 
-    talk.respond(Response::TicketClosed(ticket.id, true));
+    talk.respond(Response::TicketClosed { id: ticket.id, has_ended: true });
     talk.expect_no_action();
     assert!(!talk.machine.has_unflushed_writes());
 }
@@ -1238,7 +1238,7 @@ fn holder_in_a_crowd_releases_by_deleting_its_ticket() {
         talk.expect_no_action();
         assert!(talk.reply_to(release).is_none());
 
-        talk.respond(Response::TicketClosed(ticket.id, is_deleted));
+        talk.respond(Response::TicketClosed { id: ticket.id, has_ended: is_deleted });
         assert!(matches!(talk.reply_to(release), Some(Reply::Released(got)) if got == expected));
     }
 }
@@ -1327,7 +1327,7 @@ fn lost_lease_deletes_its_ticket_if_a_renewal_in_flight_moves_the_entry_off_it()
 
     talk.env.has_expired = true;
     assert!(!talk.expect_closing(&ticket));
-    talk.respond(Response::TicketClosed(ticket.id, false));
+    talk.respond(Response::TicketClosed { id: ticket.id, has_ended: false });
     talk.expect_no_action();
 
     talk.acknowledge_write();
@@ -1616,7 +1616,7 @@ fn second_waiter_lists_again(mut record: Record, age: Option<Duration>) -> bool 
     let open = TicketState::Open(TicketLiveness { until, renewed_by: until });
     while talk.now.boot < START.boot.plus(SECOND * 20) {
         match talk.next_action() {
-            Some(Action::ListTickets(..)) => return true,
+            Some(Action::ListTickets { .. }) => return true,
             Some(Action::Read { .. }) => talk.respond(talk.not_modified()),
             Some(Action::Query(Query::CheckTickets { .. }, _)) => {
                 let states = vec![(ahead.clone(), open)];

@@ -156,7 +156,8 @@ impl Updates {
         outbox: &mut Outbox,
     ) {
         if let Some(first) = self.queue.pop_front() {
-            let reply = written.map(|sent| Reply::Updated(snapshot.clone().into(), sent));
+            let reply =
+                written.map(|sent| Reply::Updated { snapshot: snapshot.clone().into(), sent });
             outbox.reply(first.op, reply);
         }
     }

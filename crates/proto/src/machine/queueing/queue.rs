@@ -218,7 +218,8 @@ impl Queue {
         self.in_flight = Some(Request { op: outbox.next_op(), seen_token, sent: cx.now.boot });
         self.requested_at_version = record.map(|record| record.nonce);
         let from = record.and_then(|record| record.queue_from);
-        outbox.push_background_action(Action::ListTickets(snapshot.store_time(), from));
+        let store_time = snapshot.store_time();
+        outbox.push_background_action(Action::ListTickets { store_time, from });
     }
 
     /// Returns whether the requested listing is overdue, so that we should go on without it. If
@@ -521,7 +522,7 @@ mod tests {
     fn list(queue: &mut Queue, tickets: &[Ticket], outbox: &mut Outbox) {
         let snapshot = snapshot_of(free());
         queue.list(&snapshot, TTL, outbox, &mut Context::new(START, &mut TestEnv::new()));
-        assert!(matches!(outbox.pop_background_action(), Some(Action::ListTickets(..))));
+        assert!(matches!(outbox.pop_background_action(), Some(Action::ListTickets { .. })));
         queue.on_listed(listed(tickets), &snapshot, START.boot);
     }
 

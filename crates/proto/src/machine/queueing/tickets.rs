@@ -213,13 +213,13 @@ impl OwnTickets {
     pub(in crate::machine) fn on_closed(
         &mut self,
         id: HolderId,
-        is_deleted: bool,
+        has_ended: bool,
         outbox: &mut Outbox,
     ) {
         for mut own in self.tickets.extract_if(.., |own| own.ticket.id == id) {
             answer(&mut own.releases, &ReleaseOutcome::Released, outbox);
             let outcome =
-                if is_deleted { ReleaseOutcome::Released } else { ReleaseOutcome::Unconfirmed };
+                if has_ended { ReleaseOutcome::Released } else { ReleaseOutcome::Unconfirmed };
             answer(&mut own.releases_by_deletion, &outcome, outbox);
             if own.must_expire {
                 self.expiring.push(own.ticket);

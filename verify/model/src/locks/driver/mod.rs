@@ -376,7 +376,7 @@ impl Driver<'_> {
     /// is.
     fn on_success_answered(&mut self, finishing: Finishing, reply: Result<Reply>) {
         let Finishing { entry, token, .. } = finishing;
-        let Ok(Reply::Updated(snapshot, sent)) = reply else {
+        let Ok(Reply::Updated { snapshot, sent }) = reply else {
             return self.record_success(entry, token, true);
         };
         match once::run_status(snapshot.record(), entry) {
@@ -438,7 +438,7 @@ impl Driver<'_> {
             Action::CloseTicket { ticket, deletes } => {
                 return self.outputs.push(Output::CloseTicket { id: ticket.id, deletes });
             }
-            Action::ListTickets(_, from) => Operation::List(from),
+            Action::ListTickets { from, .. } => Operation::List(from),
             Action::RemoveTickets(dead, _) => {
                 let ids = dead.iter().map(|ticket| AcquisitionId::of(ticket.id));
                 return self.outputs.extend(ids.map(Output::RemoveTicket));

@@ -102,7 +102,7 @@ impl World {
             return self.respond(
                 state,
                 Address::lock(id.process),
-                Response::TicketClosed(ticket, true),
+                Response::TicketClosed { id: ticket, has_ended: true },
             );
         };
         own.stage = TicketStage::Closing { deletes };
@@ -120,7 +120,7 @@ impl World {
     pub(super) fn on_ticket_closed(&mut self, state: &mut State, id: AcquisitionId, is_gone: bool) {
         let own = state.ticket_mut(id).expect("is closing");
         own.stage = TicketStage::Closed;
-        let response = Response::TicketClosed(own.ticket.id, is_gone);
+        let response = Response::TicketClosed { id: own.ticket.id, has_ended: is_gone };
         let has_waited = !own.was_admitted && !own.ticket.has_priority();
         self.milestones.note(is_gone && has_waited, Milestone::WaiterGaveUp);
         self.respond(state, Address::lock(id.process), response);
