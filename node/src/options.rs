@@ -74,14 +74,14 @@ struct ForgetOptions {
 pub(crate) fn forget(json: &str) -> napi::Result<Forget> {
     let given: ForgetOptions = parse(json)?;
 
-    let mut request = match given.expect.map(FencingToken::new) {
-        Some(Some(token)) => Forget::expecting(token),
-        None if given.force => Forget::force(),
+    let request = match given.expect {
         // An `expect` that isn't a valid token is an error, even with `force`.
-        Some(None) | None => {
-            let message = "forget() needs { force: true }, or for a key { expect: token }";
-            return Err(errors::new(ErrorKind::InvalidOptions, message));
-        }
+        Some(expect) => FencingToken::new(expect).map(Forget::expecting),
+        None => given.force.then(Forget::force),
+    };
+    let Some(mut request) = request else {
+        let message = "forget() needs { force: true }, or for a key { expect: token }";
+        return Err(errors::new(ErrorKind::InvalidOptions, message));
     };
     if let Some(reason) = given.reason {
         request = request.reason(reason);

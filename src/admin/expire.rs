@@ -21,18 +21,18 @@ pub(crate) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<
     let holders = holders.to_vec();
     let store = Arc::clone(&target.client.store);
 
-    // Remember the ticket as soon as any attempt sees the entry. If that attempt's write is applied
-    // but its response is lost, the retry finds no entry and can't tell which ticket to delete.
-    let dead_ticket = Arc::new(OnceLock::new());
+    // Remember the entry as soon as any attempt sees it. If that attempt's write is applied but its
+    // response is lost, the retry finds no entry and can't tell which ticket to delete.
+    let dead_entry = Arc::new(OnceLock::new());
     let remove_entry = {
-        let dead_ticket = Arc::clone(&dead_ticket);
+        let dead_entry = Arc::clone(&dead_entry);
         let holders = holders.clone();
         move |snapshot: &Snapshot, now| {
             let Some(current) = snapshot.record() else { return Ok(None) };
             let Some(dead) = current.holders.iter().find(|entry| is_listed(entry, &holders)) else {
                 return Ok(None);
             };
-            let _ = dead_ticket.set(dead.ticket.clone());
+            let _ = dead_entry.set(dead.clone());
 
             // Other tasks in the dead process may hold entries under the same ticket. Expire those
             // too, because once the ticket is deleted their crash would look like a release.
@@ -56,9 +56,11 @@ pub(crate) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<
             }
         }
 
-        match dead_ticket.get() {
-            Some(Some(ticket)) => {
-                tickets::remove_with_entry(&record, ticket).await;
+        match dead_entry.get() {
+            Some(dead) => {
+                if let Some(ticket) = &dead.ticket {
+                    tickets::remove_with_entry(&record, ticket).await;
+                }
             }
             // We found no entry, so the process may have died while still in the queue.
             None => {
@@ -76,7 +78,6 @@ pub(crate) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<
                     }
                 }
             }
-            Some(None) => {}
         }
         Ok(())
     };

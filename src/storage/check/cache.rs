@@ -283,12 +283,12 @@ pub(super) async fn save_proof(transport: &Transport, origin: &str, proof: &Proo
     // An existing proof must be replaced, because a check that is already running may be about to
     // lift it. A proof that appears after our first read is as recent as ours, so it will do just
     // as well.
-    let mut first_read: Option<Option<Proof>> = None;
+    let mut first_read = None;
     for attempts_left in (0..=PROOF_ATTEMPTS).rev() {
         if let Ok(old) = Snapshot::read(transport, OnAbsence::Create).await {
             let found = old.proof_of(origin);
-            let earlier = first_read.get_or_insert_with(|| found.clone());
-            if found.is_some() && found != *earlier {
+            let earlier = first_read.get_or_insert_with(|| FirstRead { proof: found.clone() });
+            if found.is_some() && found != earlier.proof {
                 return true;
             }
             if attempts_left > 0
@@ -302,6 +302,11 @@ pub(super) async fn save_proof(transport: &Transport, origin: &str, proof: &Proo
         }
     }
     false
+}
+
+/// What the first successful read in [`save_proof`] found.
+struct FirstRead {
+    proof: Option<Proof>,
 }
 
 /// The contents of the cache at the time of one read.
