@@ -17,7 +17,7 @@ use crate::recipes::each::items::{Index, Items};
 use crate::recipes::each::record::{BatchRecord, Notes};
 use crate::recipes::each::report::{Failure, Progress, Report, describe, last_reason};
 use crate::recipes::each::settings::Settings;
-use crate::recipes::each::survey::{Polled, Survey};
+use crate::recipes::each::survey::{ListOutcome, Polled, Survey};
 use crate::recipes::each::team::Team;
 
 /// The initial poll interval while waiting for other workers.
@@ -564,10 +564,9 @@ impl Batch {
     async fn list(&mut self) -> Result<()> {
         let prefix = &self.settings.prefix;
         match self.survey.list().await {
-            Ok(Some((writes, names))) => self.agenda.on_listed(writes, names),
-            // The listing was too long. The agenda repeats the step, and we then read the queue
-            // instead.
-            Ok(None) => {}
+            Ok(ListOutcome::Complete { writes, names }) => self.agenda.on_listed(writes, names),
+            // The agenda repeats the step, and we then read the queue instead.
+            Ok(ListOutcome::TooLong) => {}
             // List again later. If the store is down, we'll find out when we try the next item.
             Err(error) if error.is_transient() => self.agenda.on_listing_failed(),
             Err(error) if error.kind() == ErrorKind::ShutDown => return Err(error),

@@ -53,6 +53,18 @@ pub(super) struct Survey {
     has_tried_item: bool,
 }
 
+/// The outcome of [`Survey::list`].
+pub(super) enum ListOutcome {
+    Complete {
+        /// Each item's listed version, or `None` if the item wasn't listed.
+        writes: Vec<Option<ListedWrite>>,
+        /// The total number of names in the listing.
+        names: usize,
+    },
+    /// The listing was abandoned, because reading the items is cheaper.
+    TooLong,
+}
+
 /// The outcome of [`Survey::poll`].
 pub(super) enum Polled {
     /// Whether each item is known to be done.
@@ -100,9 +112,8 @@ impl Survey {
         self.has_tried_item = true;
     }
 
-    /// Lists the batch's records. Returns each item's listed version and the total number of names,
-    /// or `None` if the listing was abandoned as too long.
-    pub(super) async fn list(&mut self) -> Result<Option<(Vec<Option<ListedWrite>>, usize)>> {
+    /// Lists the batch's records.
+    pub(super) async fn list(&mut self) -> Result<ListOutcome> {
         let folder = format!("{}/", self.settings.prefix);
         let mut listing = self.settings.store.listing(&folder).names();
         let mut writes = vec![None; self.items.len()];
@@ -114,7 +125,7 @@ impl Survey {
             names += 1;
             if names > NAMES_PER_READ * self.items.len() {
                 self.last_listing = LastListing::Abandoned;
-                return Ok(None);
+                return Ok(ListOutcome::TooLong);
             }
             let index = name.strip_prefix(&folder).and_then(|escaped| self.items.find(escaped));
             let Some(index) = index else { continue };
@@ -133,7 +144,7 @@ impl Survey {
         } else {
             LastListing::WithoutVersions
         };
-        Ok(Some((writes, names)))
+        Ok(ListOutcome::Complete { writes, names })
     }
 
     pub(super) fn has_abandoned_listing(&self) -> bool {

@@ -113,11 +113,16 @@ fn without_hints(mut steps: Steps) -> Steps {
 /// Maximum size of a body that we download. The check writes only a few words.
 const MAX_BODY_BYTES: usize = 1024;
 
+/// The outcome of one store check.
+pub(super) struct CheckOutcome {
+    pub(super) diagnosis: Steps,
+    /// The location and server that responded, under which the result is cached. `None` if no read
+    /// succeeded.
+    pub(super) origin: Option<String>,
+}
+
 /// Runs the store check (hazard H14).
-///
-/// Returns the report and the *origin* under which to cache it, which describes the location and
-/// server that responded. The origin is `None` if no read succeeded.
-pub(super) async fn run(transport: &Transport, depth: Depth) -> (Steps, Option<String>) {
+pub(super) async fn run(transport: &Transport, depth: Depth) -> CheckOutcome {
     loop {
         let began = transport.clock().now();
         let subject = CheckedStore::new(transport);
@@ -129,10 +134,10 @@ pub(super) async fn run(transport: &Transport, depth: Depth) -> (Steps, Option<S
         let now = transport.clock().now();
         let took = now.boot.since(began.boot).max(now.wall.since(began.wall));
         if diagnosis.is_fit() || took < leftovers::MIN_AGE / 2 {
-            return (
-                without_hints(diagnosis),
-                subject.server.into_inner().map(|server| server.origin),
-            );
+            return CheckOutcome {
+                diagnosis: without_hints(diagnosis),
+                origin: subject.server.into_inner().map(|server| server.origin),
+            };
         }
     }
 }

@@ -51,7 +51,7 @@ use crate::runtime::clock::BootTime;
 use crate::runtime::mutex::Mutex;
 use crate::storage::check::cache::{self, ALERT_TARGET, CacheHit, CacheUpdate, Entry};
 use crate::storage::check::claim::{self, Claim, ClaimOutcome, Claimant};
-use crate::storage::check::diagnosis::{self, Dialect, Finding, Steps, Verdict};
+use crate::storage::check::diagnosis::{self, CheckOutcome, Dialect, Finding, Steps, Verdict};
 use crate::storage::check::leftovers;
 use crate::storage::check::own_client::SavedRaces;
 use crate::storage::check::proof::{self, Proof};
@@ -218,7 +218,7 @@ impl Verifier {
         self.ensure_no_proof()?;
 
         if let Some(passed_with) = saved.fresh_pass(transport).await {
-            let (diagnosis, _) = self.run(transport, Depth::WithoutRaces, None).await;
+            let diagnosis = self.run(transport, Depth::WithoutRaces, None).await.diagnosis;
             let dialect = diagnosis.dialect;
             to_result(diagnosis)?;
 
@@ -260,7 +260,7 @@ impl Verifier {
 
     /// Runs the full check, then ends `claim` so that waiting processes learn the result.
     async fn check_under_claim(&self, transport: &Transport, claim: Claim<'_>) -> Result<()> {
-        let (diagnosis, origin) =
+        let CheckOutcome { diagnosis, origin } =
             claim.with_heartbeats(self.run(transport, Depth::Full, None)).await;
         let result = to_result(diagnosis);
         match (&result, origin) {
@@ -326,7 +326,7 @@ impl Verifier {
 
         // Remove leftovers first. Otherwise they'd pile up if every process exited mid-refresh.
         leftovers::remove(transport).await;
-        let (diagnosis, _) = self.run(transport, Depth::Full, None).await;
+        let diagnosis = self.run(transport, Depth::Full, None).await.diagnosis;
 
         let is_unfit = diagnosis::shows_unfit_store(&diagnosis);
         match to_result(diagnosis) {
@@ -387,7 +387,7 @@ impl Verifier {
         // hundreds. Failures aren't remembered, so the next call tries again.
         if !self.results.lock().keeps_metadata {
             // This check has a single step.
-            let (mut diagnosis, _) = self.run(transport, Depth::Metadata, None).await;
+            let mut diagnosis = self.run(transport, Depth::Metadata, None).await.diagnosis;
             let finding = diagnosis.findings.remove(0);
             if finding.verdict != Verdict::Passed {
                 return Err(metadata_error(finding));
@@ -459,7 +459,8 @@ impl Verifier {
             Purpose::AfterRepair => self.results.lock().proof().cloned(),
         };
 
-        let (mut diagnosis, origin) = self.run(transport, Depth::Report, lifts.as_ref()).await;
+        let CheckOutcome { mut diagnosis, origin } =
+            self.run(transport, Depth::Report, lifts.as_ref()).await;
         if self.uses_cache()
             && let Some(ours) = origin
         {
@@ -477,8 +478,7 @@ impl Verifier {
         diagnosis
     }
 
-    /// Runs a check and records its result. Returns the steps and, if known, the *origin*: the
-    /// location and server that were checked.
+    /// Runs a check and records its result.
     ///
     /// If a proof is known afterwards, it's inserted as the first step, so the check fails. A pass
     /// removes only the proof given in `lifts`.
@@ -487,12 +487,12 @@ impl Verifier {
         transport: &Transport,
         depth: Depth,
         lifts: Option<&Proof>,
-    ) -> (Steps, Option<String>) {
+    ) -> CheckOutcome {
         if depth == Depth::Full {
             tracing::info!("checking whether the store can hold locks");
         }
         let began_in = self.results.lock().state;
-        let (mut diagnosis, origin) = diagnosis::run(transport, depth).await;
+        let CheckOutcome { mut diagnosis, origin } = diagnosis::run(transport, depth).await;
 
         // Never reset the flag: false may only mean that this check didn't test metadata.
         if diagnosis.dialect.keeps_metadata {
@@ -500,7 +500,7 @@ impl Verifier {
         }
         // The metadata check doesn't test conditions, so there's nothing else to record.
         if depth == Depth::Metadata {
-            return (diagnosis, origin);
+            return CheckOutcome { diagnosis, origin };
         }
 
         // The origin is unknown if the check couldn't read any object. Then we can't tell which
@@ -525,12 +525,12 @@ impl Verifier {
         if let Some(proof) = self.results.lock().proof() {
             diagnosis.findings.insert(0, proof.to_finding());
         }
-        (diagnosis, origin)
+        CheckOutcome { diagnosis, origin }
     }
 
     /// Runs a check, and returns an error for its first failed or inconclusive step.
     async fn require_pass(&self, transport: &Transport, depth: Depth) -> Result<()> {
-        let (diagnosis, _) = self.run(transport, depth, None).await;
+        let diagnosis = self.run(transport, depth, None).await.diagnosis;
         to_result(diagnosis)
     }
 
