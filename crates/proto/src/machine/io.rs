@@ -353,7 +353,7 @@ pub enum Event {
 pub enum Reply {
     /// The acquisition got its lease.
     Granted(Grant),
-    /// The acquisition didn't get the lock, because another holder or waiter is in the way.
+    /// The acquisition didn't get the lock, because it's held or contended.
     Busy {
         /// The record that the acquisition last saw.
         snapshot: Box<Snapshot>,

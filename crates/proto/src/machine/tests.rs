@@ -1226,7 +1226,7 @@ fn first_waiter_that_gives_up_writes_only_once_if_the_next_has_the_same_time() {
 
 #[test]
 fn holder_in_a_crowd_releases_by_deleting_its_ticket() {
-    for (is_deleted, expected) in
+    for (has_ended, expected) in
         [(true, ReleaseOutcome::Released), (false, ReleaseOutcome::Unconfirmed)]
     {
         let mut waiter = FirstWaiter::new(Mode::Shared, &[]);
@@ -1238,7 +1238,7 @@ fn holder_in_a_crowd_releases_by_deleting_its_ticket() {
         talk.expect_no_action();
         assert!(talk.reply_to(release).is_none());
 
-        talk.respond(Response::TicketClosed { id: ticket.id, has_ended: is_deleted });
+        talk.respond(Response::TicketClosed { id: ticket.id, has_ended });
         assert!(matches!(talk.reply_to(release), Some(Reply::Released(got)) if got == expected));
     }
 }
