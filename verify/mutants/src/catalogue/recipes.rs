@@ -65,7 +65,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
             r#"let unlisted = |index| ListedRecord::new(index, self.items.text(index), "", None);
             let records = self.items.indices().map(unlisted).collect();
             self.last_listing = LastListing::WithVersions(Listing::new(records, 0));
-            return Ok(Some((vec![Some(ListedWrite::MIN); self.items.len()], 0)));"#,
+            let writes = vec![Some(ListedWrite::MIN); self.items.len()];
+            return Ok(ListOutcome::Complete { writes, names: 0 });"#,
         )],
     },
     Mutant {
