@@ -376,9 +376,9 @@ impl Success {
 }
 
 impl LostEntries {
-    /// Returns the error for a success that was overtaken by another run.
+    /// Returns the error for a success that was superseded by another run.
     fn superseded_error(&self) -> Error {
-        let loss = lost(self.reason.as_ref().expect("only a run without its entry is overtaken"));
+        let loss = lost(self.reason.as_ref().expect("only a run without its entry is superseded"));
         if !self.is_untraceable {
             return loss;
         }

@@ -432,9 +432,9 @@ impl PendingAcquire {
             }
         }
 
-        // A beaten acquisition reports `Busy` here, because `Decider::decide` may not run until
-        // other tasks have won their own races. `decide` still reports a stored result or an error,
-        // and also answers a quorum, which needs the time of the next expiry.
+        // An acquisition that must report `Busy` does so here, because `Decider::decide` may not
+        // run until other tasks have won their own races. `decide` still reports a stored result or
+        // an error, and also answers a quorum, which needs the time of the next expiry.
         let has_nothing_to_report = |record: &Record| {
             self.is_as_expected(record)
                 && !(self.request.is_run() && record.done.is_some())

@@ -156,8 +156,8 @@ impl Waiter {
         !std::mem::replace(&mut self.has_listed_ahead, true)
     }
 
-    /// Whether, as of the last poll, `stalled_after` has passed since the queue last moved and since
-    /// we last checked on those ahead of us.
+    /// Whether, as of the last poll, `stalled_after` has passed since the queue last moved and
+    /// since we last checked on those ahead of us.
     pub(in crate::machine) fn has_queue_stalled(
         &self,
         unmoved_since: BootTime,
