@@ -14,6 +14,9 @@ use crate::types::backoff::THROTTLING_RETRY_TIMEOUT;
 use crate::types::error::Error;
 use crate::types::time::BootTime;
 
+/// How many request timeouts [`tolerated_outage`] lasts, within its bounds.
+const OUTAGE_REQUEST_TIMEOUTS: u32 = 2;
+
 /// The bounds of [`tolerated_outage`]. The minimum lets a caller with a short TTL, and so short
 /// timeouts, ride out a brief outage. The maximum stops a long TTL from hiding a dead store for
 /// hours.
@@ -73,10 +76,9 @@ impl FailureStreak {
     }
 }
 
-/// Returns how long a wait without a deadline tolerates a failing or unresponsive store: two
-/// request timeouts, clamped to `MIN_OUTAGE` and `MAX_OUTAGE`.
+/// Returns how long a wait without a deadline tolerates a failing or unresponsive store.
 pub(super) fn tolerated_outage(request: &AcquireRequest) -> Duration {
-    (request.config.request_timeout * 2).clamp(MIN_OUTAGE, MAX_OUTAGE)
+    (request.config.request_timeout * OUTAGE_REQUEST_TIMEOUTS).clamp(MIN_OUTAGE, MAX_OUTAGE)
 }
 
 #[cfg(test)]

@@ -23,6 +23,10 @@ use crate::record::Ticket;
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, WallTime};
 
+/// A wait counts as long after the TTL divided by this. A waiter without a ticket also tries to set
+/// `wanted_since` at most once in that time.
+const LONG_WAIT_DIVISOR: u32 = 2;
+
 /// How long a newcomer that can't list the queue leaves a free lock for a waiter that has set
 /// `wanted_since`. This is the longest usual interval between that waiter's polls.
 const UNSEEN_WAITER_YIELD_TIME: Duration = Duration::from_secs(5);
@@ -98,7 +102,7 @@ impl Waiter {
         request: &AcquireRequest,
         snapshot: &Snapshot,
     ) -> bool {
-        snapshot.last_seen().since(request.since.boot) >= request.config.ttl / 2
+        snapshot.last_seen().since(request.since.boot) >= request.config.ttl / LONG_WAIT_DIVISOR
     }
 }
 
@@ -236,7 +240,7 @@ impl Waiter {
             return self.wanted_since_tried_at.is_none_or(|at| at < polled_at);
         }
         let since = self.wanted_since_tried_at.unwrap_or(request.since.boot);
-        snapshot.last_seen().since(since) >= request.config.ttl / 2
+        snapshot.last_seen().since(since) >= request.config.ttl / LONG_WAIT_DIVISOR
     }
 
     /// Records an attempt to write `since` as `wanted_since`, whether or not it will succeed.
