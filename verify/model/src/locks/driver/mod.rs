@@ -192,13 +192,15 @@ impl Driver<'_> {
                 self.node.guards.iter_mut().for_each(|guard| guard.renews_late = true);
                 return;
             }
-            Input::Read(_, served, true) => {
+            Input::Read { served, is_known: true, .. } => {
                 let (received, now) = (self.judge.now.boot, self.store_now(*served));
                 Response::Read(Ok(
                     Read { is_unchanged: true, received, now, ..Read::default() }.into()
                 ))
             }
-            Input::Read(found, served, false) => Response::Read(Ok(self.read(found, *served))),
+            Input::Read { found, served, is_known: false } => {
+                Response::Read(Ok(self.read(found, *served)))
+            }
             Input::ReadFailed => Response::Read(Err(failure())),
             Input::Applied(version) => Response::Write(WriteOutcome::Applied(to_version(*version))),
             Input::Conflict(found) => {
@@ -584,7 +586,7 @@ impl Driver<'_> {
             Ok(Reply::Busy { snapshot, .. } | Reply::Free(snapshot)) => {
                 self.note(matches!(self.input, Input::Conflict(_)), Milestone::BusyAfterRace);
                 let has_deadline = matches!(self.config.program(id.process).wait, Wait::Until(_));
-                let is_read = matches!(self.input, Input::Read(..));
+                let is_read = matches!(self.input, Input::Read { .. });
                 self.note(has_deadline && is_read, Milestone::BusyAtDeadline);
                 let mut holders = snapshot.record().into_iter().flat_map(|record| &record.holders);
                 self.check(
@@ -614,7 +616,7 @@ impl Driver<'_> {
             _ if entry != request.id => Milestone::HandedOn,
             _ if renewals > 0 && is_from_ticket => Milestone::RenewedBeforeGrant,
             _ if renewals > 0 => Milestone::AcquiredLate,
-            Input::Read(..) if !is_from_ticket => Milestone::LateWriteRecognised,
+            Input::Read { .. } if !is_from_ticket => Milestone::LateWriteRecognised,
             _ => Milestone::Acquired,
         };
         self.note(true, milestone);

@@ -150,7 +150,7 @@ impl Driver<'_> {
         match (mutant, self.input) {
             (M::DeadlineFromResponse | M::LateVoteCounts, _)
             | (M::FirstWriteForgotten, Input::Conflict(_))
-            | (M::MeasuredFromRead, Input::Read(..)) => lease.valid_from = now,
+            | (M::MeasuredFromRead, Input::Read { .. }) => lease.valid_from = now,
             (M::LeaseRestartedByHandoff, _) if is_handed_on => lease.valid_from = now,
             (M::HandedOnAfterLoss, _) if now.since(lease.valid_from) >= self.config.ttl => {
                 lease.valid_from = now

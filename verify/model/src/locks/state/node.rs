@@ -116,9 +116,14 @@ pub(crate) enum Input {
     StopRenewals,
     /// Allow late renewals of this ticket, because a guard under it allows them.
     AllowLateRenewals,
-    /// A read response: the object, the tick at which the store read it, and whether the machine
-    /// already has this version.
-    Read(Option<Object>, u8, bool),
+    /// A read response.
+    Read {
+        found: Option<Object>,
+        /// The tick at which the store read the object.
+        served: u8,
+        /// Whether the machine already has this version.
+        is_known: bool,
+    },
     ReadFailed,
     Applied(u64),
     Conflict(Option<Object>),

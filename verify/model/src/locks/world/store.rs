@@ -183,7 +183,7 @@ impl World {
             _ => (present(), state.tick),
         };
         let is_known = found.as_ref().is_some_and(|object| Some(object.body.version) == known);
-        Input::Read(found, tick, is_known)
+        Input::Read { found, served: tick, is_known }
     }
 
     /// Applies `step` to a write. Returns the write's next stage and the response to its sender.
