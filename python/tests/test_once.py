@@ -538,7 +538,7 @@ def test_escaped_texts_get_locks_of_their_own(url):
 
 @pytest.mark.parametrize("empty", ["", b""])
 def test_empty_text_is_not_escaped(empty):
-    with pytest.raises(leaselock.InvalidName, match="empty.*could share"):
+    with pytest.raises(leaselock.InvalidName, match="empty.*sharing one name"):
         leaselock.escape(empty)
 
 
