@@ -1,7 +1,7 @@
 //! Tests when a worker lists the batch again after waiting for another worker's survey, and what
 //! that second listing may hide (hazard H80).
 
-use leaselock::Payload;
+use leaselock::{LockGuard, Payload};
 use leaselock_test_support::bucket::Verb;
 
 use super::*;
@@ -33,6 +33,14 @@ impl Fleet {
         let each = process.store.each("job");
         each.run(list, async |_, _| Err("ran again")).await.expect("all are done");
         requests.lock().expect("is not poisoned").iter().filter(|&&verb| verb == Verb::List).count()
+    }
+
+    /// Acquires the batch's record in a new process, and cuts that process off from the store.
+    async fn kill_a_surveyor(&self) -> LockGuard {
+        let surveyor = self.process().await;
+        let guard = self.run(surveyor.store.lock("job/=batch").acquire()).await.expect("is free");
+        surveyor.connection.set_line(Line::Down);
+        guard
     }
 
     /// Runs one worker on each of the `lists`, and returns how often each has listed. The workers
@@ -147,9 +155,7 @@ async fn first_rerun_lists_once_per_worker_however_the_list_is_sharded() {
 async fn rerun_lists_once_per_worker_although_the_surveyor_is_killed() {
     let items = files(200);
     let fleet = Fleet::with_unsurveyed_history(&items).await;
-    let surveyor = fleet.process().await;
-    let _guard = fleet.run(surveyor.store.lock("job/=batch").acquire()).await.expect("is free");
-    surveyor.connection.set_line(Line::Down);
+    let _guard = fleet.kill_a_surveyor().await;
 
     let start = fleet.world.clock.now();
     let listings = fleet.run(join_all((0..8).map(|_| fleet.listings_of_rerun(&items)))).await;
@@ -181,9 +187,7 @@ async fn rerun_lists_once_per_worker_although_the_survey_is_interrupted() {
 async fn worker_with_a_new_item_does_not_list_while_it_waits_for_a_killed_surveyor() {
     let items = files(200);
     let fleet = Fleet::with_unsurveyed_history(&items).await;
-    let surveyor = fleet.process().await;
-    let _guard = fleet.run(surveyor.store.lock("job/=batch").acquire()).await.expect("is free");
-    surveyor.connection.set_line(Line::Down);
+    let _guard = fleet.kill_a_surveyor().await;
 
     let start = fleet.world.clock.now();
     let listings = fleet.listings_with_new_items(&[&items]).await;
