@@ -336,6 +336,63 @@ async fn dead_waiters_expire_side_by_side_where_listings_have_no_times() {
     }
 }
 
+/// A release admits one dead waiter. A second dead waiter is then first in the queue, and fits
+/// beside it. The live waiter needs both to expire, so it must time both tickets at once.
+#[tokio::test(start_paused = true)]
+async fn admitted_dead_waiter_expires_beside_a_dead_first_waiter_that_fits() {
+    let permits = |store: &Store, count| {
+        store.semaphore("x", 4).permits(count).options(LockOptions::new().store_clock(false))
+    };
+    let world = World::new();
+    world.bucket.configure(|profile| profile.lists_only_keys = true);
+    let (survivor, _) = process_at(&world, NEAR).await;
+    let guard = permits(&survivor, 2).acquire().await.expect("is free");
+
+    // The first of these processes gets the remaining permits, and the other two wait.
+    let mut doomed = Vec::new();
+    for _ in 0..3 {
+        let (store, line) = process_at(&world, NEAR).await;
+        doomed.push((line, tokio::spawn(async move { permits(&store, 2).acquire().await })));
+        sleep(SECOND).await;
+    }
+    for (line, _) in &doomed {
+        line.set_line(Line::Down);
+    }
+    // The survivor's renewals show it that the dead holder has expired.
+    sleep(SECOND * 60).await;
+    guard.release().await.expect("releases");
+    assert_eq!(world.record("x").holders.len(), 2, "a dead holder and an admitted dead waiter");
+
+    let guard = permits(&survivor, 3).acquire_timeout(SECOND * 42).await;
+
+    assert!(guard.expect("takes over in time").is_held());
+}
+
+/// The waiter's first listing is so stale that it's empty. Unless the waiter lists again, it only
+/// starts timing the dead ticket ahead of it after the holder has expired, which takes two TTLs.
+#[tokio::test(start_paused = true)]
+async fn dead_waiter_that_a_stale_listing_hid_expires_beside_the_holder() {
+    let world = World::new();
+    world.bucket.configure(|profile| {
+        profile.lists_only_keys = true;
+        profile.listing_age = SECOND * 5;
+    });
+    let (holder, holder_line) = process_at(&world, NEAR).await;
+    let _guard = FAIR(&holder).acquire().await.expect("is free");
+    let (dead_line, _dead) = waiter(&world).await;
+    let (store, _) = process_at(&world, NEAR).await;
+    let waiting = tokio::spawn(async move {
+        PLAIN(&store).options(LockOptions::new().store_clock(false)).fair().acquire().await
+    });
+    sleep(SECOND).await;
+
+    holder_line.set_line(Line::Down);
+    dead_line.set_line(Line::Down);
+
+    let guard = timeout(SECOND * 50, waiting).await.expect("takes over in time").unwrap();
+    assert!(guard.expect("acquires").is_held());
+}
+
 #[tokio::test(start_paused = true)]
 async fn distant_waiter_that_times_a_short_ticket_still_polls() {
     let world = World::new();

@@ -325,6 +325,32 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "holders-timed-only-for-the-first-waiter",
+        mistake: "a waiter doesn't time the tickets of holders that block it but not the first waiter",
+        caught_by: Rust(
+            "it",
+            "faults::distances::admitted_dead_waiter_expires_beside_a_dead_first_waiter_that_fits",
+        ),
+        edits: &[replace(
+            "crates/proto/src/machine/acquire/decide/watch.rs",
+            "(in_its_way.is_some() || «lacks_ages»)",
+            "false",
+        )],
+    },
+    Mutant {
+        name: "empty-listing-kept",
+        mistake: "a waiter keeps relying on a listing that doesn't even show its own ticket",
+        caught_by: Rust(
+            "it",
+            "faults::distances::dead_waiter_that_a_stale_listing_hid_expires_beside_the_holder",
+        ),
+        edits: &[replace(
+            "crates/proto/src/machine/queueing/queue.rs",
+            "(«is_empty» || lacks_ages)",
+            "false",
+        )],
+    },
+    Mutant {
         name: "listing-awaited-for-ever",
         mistake: "a fair waiter leaves a lock free until a listing has succeeded",
         caught_by: Rust(

@@ -152,11 +152,14 @@ impl Queue {
         Some(self.listed.as_ref()?.received)
     }
 
-    /// Returns when the latest listing arrived, if at least one of its tickets has no age.
+    /// Returns when the latest listing arrived, if at least one of its tickets has no age, or if
+    /// it's empty. An empty listing doesn't tell us whether the store lists ages. If the caller has
+    /// a ticket, that listing is also stale, and may be hiding a dead waiter.
     pub(in crate::machine) fn listed_without_ages(&self) -> Option<BootTime> {
         let listed = self.listed.as_ref()?;
+        let is_empty = listed.listing.all().next().is_none();
         let lacks_ages = listed.listing.all().any(|ticket| ticket.age.is_none());
-        lacks_ages.then_some(listed.received)
+        (is_empty || lacks_ages).then_some(listed.received)
     }
 
     /// Whether the record has changed since we last requested a listing.

@@ -112,7 +112,8 @@ impl Decider<'_> {
     /// in a new listing show which other waiters are dead.
     ///
     /// If listings have no ages, dead tickets would expire one after another. In that case we
-    /// continuously time every ticket ahead of us.
+    /// continuously time every ticket ahead of us. We also time the holders' tickets even if they
+    /// don't block the first waiter, because they may still block us once that waiter has expired.
     fn watch_tickets(
         &mut self,
         ticket: &Ticket,
@@ -137,7 +138,11 @@ impl Decider<'_> {
             }
             None => grace(cx),
         };
-        watched.extend(in_its_way.map(|record| self.tickets_of(record, cx)).unwrap_or_default());
+        if let Some(record) = self.view.snapshot.record()
+            && (in_its_way.is_some() || lacks_ages)
+        {
+            watched.extend(self.tickets_of(record, cx));
+        }
 
         let (waiter, _) = self.acquire.waiter_mut();
         let expiries = watched.iter().filter_map(|it| self.ticket_cache.expiry_of(it.id));
