@@ -336,8 +336,9 @@ async fn dead_waiters_expire_side_by_side_where_listings_have_no_times() {
     }
 }
 
-/// A release admits one dead waiter. A second dead waiter is then first in the queue, and fits
-/// beside it. The live waiter needs both to expire, so it must time both tickets at once.
+/// A release admits one dead waiter, and a second becomes first in the queue. Once the survivor has
+/// removed a dead holder, that second waiter fits, so no holder blocks it. The survivor needs both
+/// waiters to expire, so it must still time both tickets at once.
 #[tokio::test(start_paused = true)]
 async fn admitted_dead_waiter_expires_beside_a_dead_first_waiter_that_fits() {
     let permits = |store: &Store, count| {

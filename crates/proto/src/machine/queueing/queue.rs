@@ -153,8 +153,7 @@ impl Queue {
     }
 
     /// Returns when the latest listing arrived, if at least one of its tickets has no age, or if
-    /// it's empty. An empty listing doesn't tell us whether the store lists ages. If the caller has
-    /// a ticket, that listing is also stale, and may be hiding a dead waiter.
+    /// it's empty. An empty listing doesn't tell us whether the store lists ages.
     pub(in crate::machine) fn listed_without_ages(&self) -> Option<BootTime> {
         let listed = self.listed.as_ref()?;
         let is_empty = listed.listing.all().next().is_none();

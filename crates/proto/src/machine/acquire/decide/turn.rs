@@ -228,7 +228,8 @@ impl Decider<'_> {
 
         // A ticket that is created after ours can still sort ahead of it. If listings have no ages,
         // we must time that ticket ourselves. List periodically, so that we start timing before our
-        // turn.
+        // turn. Do the same after an empty listing: it lacks even our own ticket, so it's stale and
+        // may be hiding a dead waiter.
         if let Some(listed_at) = self.queue.listed_without_ages()
             && snapshot.last_seen().since(listed_at) >= longest_pause_with(ticket)
         {
