@@ -1,6 +1,6 @@
 //! The report job from the tutorial in `docs/start/rust.md`.
 //!
-//! Run with `cargo run --example report -- [--slow] [--no-wait]`.
+//! Set `LEASELOCK_STORE`, and run with `cargo run --example report -- [--slow] [--no-wait]`.
 
 #![allow(clippy::disallowed_methods, reason = "the job takes real time")]
 
@@ -14,7 +14,7 @@ use leaselock::ErrorKind;
 async fn main() -> io::Result<()> {
     let has_flag = |flag: &str| env::args().any(|argument| argument == flag);
     let pages = if has_flag("--slow") { 600 } else { 1 };
-    let url = env::var("LEASELOCK_STORE").unwrap_or_else(|_| "memory:///".to_owned());
+    let url = env::var("LEASELOCK_STORE").map_err(|_| io::Error::other("set LEASELOCK_STORE"))?;
 
     let store = leaselock::open(url).await?;
     let lock = store.lock("report").owner("reporter").ttl(Duration::from_secs(10));

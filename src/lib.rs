@@ -221,6 +221,8 @@ pub use storage::config::credentials;
 #[doc(hidden)]
 pub use storage::config::redact;
 pub use storage::key::escape::escape;
+#[doc(hidden)]
+pub use storage::open::local_store;
 pub use store::{Store, StoreBuilder, open};
 
 /// Compiles the examples in the Markdown docs as doctests, so that they stay correct.

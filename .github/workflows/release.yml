@@ -104,10 +104,10 @@ jobs:
         if: runner.os != 'Windows'
         run: |
           pip install --no-index --find-links packages/python leaselock-cli
-          leaselock-cli run demo -- true
-          npx --yes "file:$(echo packages/leaselock-cli-*.tgz)" run demo -- true
+          leaselock-cli run --store local demo -- true
+          npx --yes "file:$(echo packages/leaselock-cli-*.tgz)" run --store local demo -- true
           LEASELOCK_DOWNLOAD_URL=file://$PWD/packages sh packages/leaselock-installer.sh
-          ~/.local/bin/leaselock run demo -- true
+          ~/.local/bin/leaselock run --store local demo -- true
           # The next step looks for the packages in a directory named after the version.
           ln -s packages "v$(leaselock --version | cut -d' ' -f2)"
       - if: runner.os != 'Windows'

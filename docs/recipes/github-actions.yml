@@ -20,7 +20,7 @@ jobs:
       - name: Deploy, one at a time
         # exec: a cancelled run signals only the first process of a step.
         run: |
-          exec leaselock run --require-store --wait 30m --max-hold 1h \
+          exec leaselock run --wait 30m --max-hold 1h \
             --owner deploy --note "run $GITHUB_RUN_ID of $GITHUB_REPOSITORY" \
             deploy/production -- \
             ./unless-superseded main deploy/production ./deploy production

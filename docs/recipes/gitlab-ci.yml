@@ -7,7 +7,7 @@ deploy:
   rules:
     - if: $CI_COMMIT_BRANCH == "main"
   script:
-    - leaselock run --require-store --wait 30m --max-hold 1h --owner "job $CI_JOB_ID" deploy/production --
+    - leaselock run --wait 30m --max-hold 1h --owner "job $CI_JOB_ID" deploy/production --
       ./unless-superseded main deploy/production ./deploy production
   retry:
     max: 2

@@ -24,7 +24,7 @@ spec:
             - name: nightly
               image: IMAGE-WITH-LEASELOCK
               # Without --max-hold, one hung run would block all later runs.
-              command: [leaselock, run, --require-store, --max-hold, 8h,
+              command: [leaselock, run, --max-hold, 8h,
                         --once-per, "0 3 * * *", --timezone, Europe/Berlin, etl/nightly, --, nightly]
               env:
                 - name: LEASELOCK_STORE

@@ -20,6 +20,7 @@ function minioWithoutKeys(t) {
 test("open refuses wrong arguments", () => {
   assert.throws(() => open(undefined), withCode("InvalidUrl", /must be a string, not undefined/));
   assert.throws(() => open("redis://localhost"), withCode("InvalidUrl"));
+  assert.throws(() => open("local"), withCode("InvalidUrl", /file:\/\/.*\/\.local\/state\/leaselock\/locks/));
   assert.throws(() => open("memory:///", { region: "x" }), withCode("InvalidOptions", /storageOptions/));
   assert.throws(() => open("memory:///", { credentials: {} }), withCode("InvalidOptions", /a function/));
   assert.throws(() => open("memory:///", { storageOptions: { region: {} } }), withCode("InvalidOptions", /region/));

@@ -25,6 +25,7 @@ def test_exceptions_have_one_hierarchy():
     ("call", "error", "said"),
     [
         (lambda store: leaselock.open("nonsense"), leaselock.InvalidUrl, "nonsense"),
+        (lambda store: leaselock.open("local"), leaselock.InvalidUrl, "only the CLI knows"),
         (lambda store: store.lock("../x").acquire(), leaselock.InvalidName, "../x"),
         (lambda store: store.lock("x", ttl=0.01).acquire(), leaselock.InvalidOptions, "at least 1s"),
         (lambda store: store.lock("x").break_lease(force=True), leaselock.NotHeld, "nobody holds it"),

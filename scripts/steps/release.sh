@@ -205,8 +205,8 @@ examples() {
     await_emulators
     for example in examples/*.rs examples/*/main.rs; do
         example=$(basename "${example%/main.rs}" .rs)
-        # `loader` needs arguments, so it runs separately below.
-        [[ $example != loader ]] || continue
+        # These two need a store, so they run separately below.
+        [[ $example != loader && $example != report ]] || continue
         echo "-- $example"
         "target/debug/examples/$example"
     done

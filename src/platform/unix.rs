@@ -4,9 +4,11 @@ use std::ffi::OsString;
 use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) use leaselock_directory::DirectoryStore;
+use nix::unistd::{User, geteuid};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -42,6 +44,11 @@ pub(crate) fn time_since_boot() -> Duration {
 /// Returns the host name, as printed by `hostname`.
 pub(crate) fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+/// Returns the effective user's home directory, or `None` if the user database has no such user.
+pub(crate) fn home_in_user_database() -> Option<PathBuf> {
+    Some(User::from_uid(geteuid()).ok()??.dir)
 }
 
 /// Normalises the name of an environment variable. On Unix, the name is unchanged.

@@ -6,6 +6,7 @@ use std::ffi::OsString;
 use std::fs::Metadata;
 use std::io;
 use std::os::windows::fs::MetadataExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use chrono::{DateTime, Utc};
@@ -81,6 +82,11 @@ pub(crate) fn host_name() -> String {
         return String::new();
     }
     String::from_utf16_lossy(&name[..length as usize])
+}
+
+/// Always returns `None`. Only the local store needs this, and Windows has no directory stores.
+pub(crate) fn home_in_user_database() -> Option<PathBuf> {
+    None
 }
 
 /// Normalises the name of an environment variable to uppercase.

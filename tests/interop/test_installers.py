@@ -57,7 +57,7 @@ class Newcomer(unittest.TestCase):
         # Never install from a registry, where someone else could have published packages with these names.
         offline = {"UV_OFFLINE": "1", "PIP_NO_INDEX": "1", "npm_config_offline": "true"}
         self.env = {"HOME": str(self.home), "PATH": os.environ["PATH"], **offline}
-        # The default store ignores HOME, so it would be the real store of the user running the test.
+        # The `local` store ignores HOME, so it would be the real store of the user running the test.
         (self.home / "locks").mkdir()
         self.env["LEASELOCK_STORE"] = (self.home / "locks").as_uri()
 

@@ -190,6 +190,7 @@ def test_cron(site):
             expect(schedule, " ".join(times), "the schedule after --once-per")
             jobs.append(in_one_period(job))
     expect(variables["LEASELOCK_STORE"], BUCKET, "the store in crontab")
+    expect(sorted(variables), ["LEASELOCK_STORE", "PATH", "SHELL"], "the variables, of which none stores stderr")
     expect(len(jobs), 3, "jobs in crontab")
     # The first job finds the CLI where `cargo install` puts it. The others find it where the installer, pipx and uv do.
     for folder in (".cargo/bin", ".local/bin"):
@@ -898,7 +899,7 @@ def test_kubernetes(site):
 
 
 def test_container_that_is_started_without_the_store(site):
-    """Each container has its own default store, so two containers would both acquire the lock."""
+    """If each container fell back to a store of its own, two containers would both acquire the lock."""
     [entrypoint] = re.findall("(?m)^ENTRYPOINT (.*)", (ROOT / "docs/start/installation.md").read_text())
     command = [*json.loads(entrypoint), "nightly"]
     host = HostWithStubs(site)

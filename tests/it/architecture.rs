@@ -264,7 +264,7 @@ fn clocks_and_random_numbers_have_one_source() {
 
 #[test]
 fn only_the_platform_and_what_windows_lacks_call_the_system() {
-    let calls = ["rustix", "windows_sys", "std::os::", "net::unix"];
+    let calls = ["rustix", "nix::unistd", "windows_sys", "std::os::", "net::unix"];
     let allowed = [
         "src/platform/",
         // This module opens directories.

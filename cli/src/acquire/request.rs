@@ -96,8 +96,8 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
     // Report an invalid schedule now, because opening the store may be slow or fail.
     let is_scheduled = args.schedule.parse()?.is_some();
     // An even number gains nothing: four stores need three for a majority, so they tolerate one
-    // failure just as three do, but have one more store that can fail. Zero means the single
-    // default store.
+    // failure just as three do, but have one more store that can fail. Zero is an error when
+    // we open the stores.
     if stores > 1 && stores.is_multiple_of(2) {
         let message =
             format!("{stores} stores were given, but a majority needs an odd number of stores");

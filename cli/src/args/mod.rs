@@ -133,8 +133,9 @@ pub(crate) struct Cli {
 pub(crate) struct GlobalArgs {
     /// Where the locks are kept [env: LEASELOCK_STORE]
     ///
-    /// URL is file:///dir, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix. The
-    /// default, ~/.local/state/leaselock/locks, coordinates only your own processes on this host.
+    /// URL is s3://bucket/prefix, gs://bucket/prefix, az://container/prefix or file:///dir. There
+    /// is no default. The word `local` stands for ~/.local/state/leaselock/locks, which coordinates
+    /// only your own processes on this host.
     #[arg(long, global = true, value_name = "URL", value_delimiter = '\n')]
     pub(crate) store: Vec<String>,
 
@@ -155,7 +156,7 @@ pub(crate) struct GlobalArgs {
     #[arg(long, global = true, hide_short_help = true)]
     pub(crate) no_check: bool,
 
-    /// Fail if no store is set [env: LEASELOCK_REQUIRE_STORE]
+    /// Refuse the store `local` [env: LEASELOCK_REQUIRE_STORE]
     #[arg(long, global = true, hide_short_help = true)]
     pub(crate) require_store: bool,
 
@@ -186,15 +187,6 @@ pub(crate) struct GlobalArgs {
     /// Print only errors, safety warnings and why CMD was stopped
     #[arg(short, long, global = true, conflicts_with = "verbose")]
     pub(crate) quiet: bool,
-}
-
-impl GlobalArgs {
-    /// Returns the store URLs, whichever source set them. An empty list means the default store.
-    ///
-    /// The filter is only defensive: the configuration has already dropped empty URLs.
-    pub(crate) fn stores(&self) -> Vec<&str> {
-        self.store.iter().map(String::as_str).filter(|url| !url.is_empty()).collect()
-    }
 }
 
 #[derive(Debug, Subcommand)]

@@ -18,7 +18,7 @@ const WITHHELD: &str = "withheld.";
 #[derive(Debug, Default)]
 pub(crate) struct StoreSettings {
     options: Vec<StoreOption>,
-    /// Where the store's URL was set. `None` for the command line or the default store.
+    /// Where the store's URL was set. `None` for the command line.
     url_origin: Option<String>,
 }
 
@@ -127,7 +127,7 @@ impl StoreSettings {
     }
 
     /// Adds to a store error where the store's URL was set, since the user may not know that an
-    /// environment variable or a file chose it. Adds nothing for `--store` or the default store.
+    /// environment variable or a file chose it. Adds nothing for `--store`.
     ///
     /// Also restores the user's spelling of any option name that the error quotes, so that they can
     /// find it. The library saw only the lower-case name, and so couldn't tell whether it looks

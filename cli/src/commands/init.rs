@@ -6,7 +6,7 @@
 use leaselock::Store;
 
 use crate::args::GlobalArgs;
-use crate::config::open;
+use crate::config::stores;
 use crate::output::exit::{self, CliError};
 use crate::output::stdout;
 
@@ -14,14 +14,7 @@ use crate::output::stdout;
 ///
 /// A bucket URL is a usage error, but any directories created before reaching it are kept.
 pub(crate) async fn init(global: &GlobalArgs) -> Result<u8, CliError> {
-    let urls = global.stores();
-
-    // No store is configured, so use the default one under the user's home. The loop below wouldn't
-    // create its directory, but opening it does.
-    if urls.is_empty() {
-        open::open(global).await?;
-    }
-    for url in urls {
+    for url in stores::required(global)? {
         // The `create` option only works for directory stores. Fail for a bucket, so that the user
         // learns that it has to be created some other way.
         if !url.starts_with("file:") {

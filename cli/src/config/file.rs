@@ -188,7 +188,7 @@ impl ConfigFile {
     }
 
     /// Parses the settings at the top level or in one profile. An unknown key is an error, because
-    /// otherwise misspelling `store` would select the default store.
+    /// otherwise misspelling `store` in a profile would select the top level's store.
     fn settings(&self, table: &DeTable<'_>) -> Result<Vec<Setting>, CliError> {
         let mut settings = Vec::new();
         for (name, value) in table {

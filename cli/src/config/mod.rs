@@ -31,6 +31,7 @@ mod file;
 pub(crate) mod keys;
 pub(crate) mod log;
 pub(crate) mod open;
+pub(crate) mod stores;
 
 /// The effective settings, after applying precedence.
 #[derive(Debug, Default)]
@@ -43,7 +44,8 @@ pub(crate) struct Settings {
 /// Reads all sources, and fills in whatever the command line didn't set.
 ///
 /// # Errors
-/// Fails if any source has an invalid value, even one that a later source overrides.
+/// Fails if any source has an invalid value, even one that a later source overrides, or if
+/// [`stores::resolve`] refuses a store.
 pub(crate) fn configure(cli: &mut Cli, matches: &ArgMatches) -> Result<Settings, CliError> {
     let mut settings = Settings::default();
     // Unreachable in practice: clap rejects a command line without a subcommand.
@@ -60,6 +62,10 @@ pub(crate) fn configure(cli: &mut Cli, matches: &ArgMatches) -> Result<Settings,
         settings.by_name.insert(setting.name(), setting);
     }
     settings.apply(cli);
+    // `config` opens no store, and must be able to show one that we'd refuse.
+    if !matches!(cli.command, Command::Config) {
+        stores::resolve(&mut cli.global)?;
+    }
     Ok(settings)
 }
 
@@ -106,7 +112,7 @@ fn from_options(given: &ArgMatches) -> Result<Vec<Setting>, CliError> {
         let mut texts: Vec<_> = texts.map(OsStr::to_string_lossy).collect();
         // Join the stores into one setting, so that a quorum never mixes sources. An empty
         // `--store` counts as unset, like an empty variable. Otherwise it would override the
-        // configured store, and we'd lock in the local default store.
+        // configured store.
         if key.name == STORE {
             let urls = texts.join("\n");
             if urls.trim().is_empty() {
@@ -143,8 +149,7 @@ impl Settings {
         self.apply_to_command(&mut cli.command);
     }
 
-    /// Sets the options common to all commands: the stores, their options and the switches. If no
-    /// store is set, the list is empty, which selects the default store.
+    /// Sets the options common to all commands: the stores, their options and the switches.
     fn apply_to_global(&self, global: &mut GlobalArgs) {
         global.store = lines(self.text(STORE).unwrap_or_default()).map(str::to_owned).collect();
         // Have errors say where the URL came from, unless the user just typed it. They may not

@@ -46,12 +46,9 @@ impl ChildEnvironment {
     /// place. The URL alone could resolve to a different endpoint. A quorum gets one line per
     /// store.
     pub(super) fn set_stores(&mut self, global: &GlobalArgs, stores: &[Store]) {
-        let given_urls = global.stores();
         let inherited = std::env::var(STORE).unwrap_or_default();
         let mut addresses = Vec::new();
-        for (index, store) in stores.iter().enumerate() {
-            // There is no URL if we're using the default store.
-            let given_url = given_urls.get(index).copied().unwrap_or_default();
+        for (given_url, store) in global.store.iter().zip(stores) {
             let is_inherited = inherited.lines().any(|line| line.trim() == given_url);
             addresses.push(global.store_settings.address(given_url, store.url(), is_inherited));
         }

@@ -13,8 +13,8 @@ use crate::support::{assert_code, finish, leaselock, report, stderr, stdout};
 mod errors;
 mod files;
 mod nested;
-mod no_store;
 mod secrets;
+mod stores;
 
 /// A temporary home directory that contains a project directory.
 struct Home(TempDir);
@@ -193,15 +193,6 @@ fn sources_of_each_key_have_their_precedence() {
             assert_eq!(setting(&mut command, sample.key), [sample.values[layer], source]);
         }
     }
-}
-
-#[test]
-fn default_store_is_in_the_home_of_the_user_database() {
-    // `HOME` points to a different directory here, and must be ignored.
-    let home = Home::new();
-    let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).unwrap().unwrap();
-    let store = url::Url::from_file_path(user.dir.join(".local/state/leaselock/locks")).unwrap();
-    assert_eq!(setting(&mut home.leaselock(&[]), "store")[0], store.as_str());
 }
 
 #[test]

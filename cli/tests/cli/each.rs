@@ -364,7 +364,7 @@ fn bad_input_is_refused_before_any_work() {
         (&["--max-attempts", "0", "job", "--", "true"], b"a", "--max-attempts"),
         (&["job", "--", "cp", "{}", "{.}.png"], b"a", "and not {.}"),
         (&["job", "true"], b"a", "put `--` before the command"),
-        (&["--store=memory://", "--store=memory://", "job", "--", "true"], b"a", "several --store"),
+        (&["--store=file:///a", "--store=file:///b", "job", "--", "true"], b"a", "several --store"),
     ];
     let sandbox = Sandbox::new();
     for (arguments, input, message) in cases {

@@ -90,7 +90,7 @@ fn completions_and_manual_pages_know_every_command() {
     assert!(stdout(&output).contains("\\-\\-succeeded"), "{}", stdout(&output));
     // The man page includes what `-h` leaves out.
     let page = stdout(&sandbox.output(&["man", "run"]));
-    for text in ["Exit with N instead of 75", "Fail if no store is set", ".SH \"EXIT CODES\""] {
+    for text in ["Exit with N instead of 75", "Skip the store check", ".SH \"EXIT CODES\""] {
         assert!(page.contains(text), "{text} is not in {page}");
     }
     let output = sandbox.output(&["man", "walk"]);

@@ -192,14 +192,14 @@ fn environment_of_cron_is_enough() {
     let script = "echo $LEASELOCK_STORE; ls / | head -n 1 >&2";
     let mut starter = vec!["setsid", "--wait", "env", "-i", &home];
     starter.extend(bare);
-    let command = ["run", "-q", "--owner", "job", "nightly", "--", "sh", "-c", script];
+    let command =
+        ["run", "-q", "--store", "local", "--owner", "job", "nightly", "--", "sh", "-c", script];
     let output = finish(&mut under(&sandbox, &starter, &command));
     assert_code(&output, 0);
     let store = stdout(&output);
     assert!(store.contains(sandbox.files().to_str().unwrap()), "below the home directory: {store}");
     let messages = stderr(&output);
-    assert!(messages.contains("no store is set"), "{messages}");
-    assert_eq!(messages.matches("leaselock:").count(), 1, "{messages}");
+    assert!(!messages.contains("leaselock:"), "{messages}");
 
     let store = format!("LEASELOCK_STORE={}", sandbox.url);
     let mut starter = vec!["setsid", "--wait", "env", "-i", &store];

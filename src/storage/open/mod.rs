@@ -7,6 +7,7 @@
 //! Start with [`url()`]. Identically configured stores in one process share a client; see
 //! `shared_clients.rs`.
 
+pub mod local_store;
 #[cfg(feature = "__http")]
 mod shared_clients;
 
@@ -34,6 +35,7 @@ use crate::storage::config::url_parts::{
     remove_secrets, with_prefix,
 };
 use crate::storage::key;
+use crate::storage::open::local_store::LocalStore;
 use crate::storage::records::store::RecordStore;
 use crate::storage::transport::Transport;
 
@@ -185,6 +187,13 @@ fn assemble(mut opened: OpenedStore, options: OpenOptions) -> RecordStore {
 fn not_a_url(text: &str, error: url::ParseError) -> Error {
     let fault = "it is not a URL such as s3://bucket/prefix or file:///directory";
     let invalid = invalid_url(text, fault);
+
+    if text == local_store::NAME {
+        return invalid.with_hint(match LocalStore::of_current_user() {
+            Some(LocalStore { url, .. }) => format!("only the CLI knows this name; write {url}"),
+            None => "only the CLI knows this name, and this user has no such store".to_owned(),
+        });
+    }
 
     // The message redacts text that starts with a quote or `$`, so the hint has to name the
     // mistake.
@@ -433,7 +442,8 @@ fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
 /// file operations.
 #[cfg(windows)]
 fn open_directory(url: &Url, _options: &mut OpenOptions) -> Result<OpenedStore> {
-    let hint = "use a bucket (s3://, az:// or gs://), or memory:/// for locks within one process";
+    let hint =
+        "use a bucket (s3://, az:// or gs://); for tests, the libraries also have memory:///";
     Err(invalid_url(url.as_str(), "a directory cannot hold locks on Windows").with_hint(hint))
 }
 

@@ -40,6 +40,18 @@ async fn each_invalid_url_has_a_specific_error() {
     }
 }
 
+#[cfg(unix)]
+#[tokio::test]
+async fn name_of_the_local_store_is_refused_with_its_url() {
+    let error = fails_to_open("local").await;
+
+    assert_eq!(error.kind(), ErrorKind::InvalidUrl);
+    let url = error.hint().and_then(|hint| hint.rsplit(' ').next()).expect("has a hint");
+    let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).unwrap().unwrap();
+    let directory = user.dir.join(".local/state/leaselock/locks");
+    assert_eq!(url::Url::parse(url).unwrap().to_file_path(), Ok(directory));
+}
+
 #[tokio::test]
 async fn secrets_in_a_url_are_never_shown() {
     let url = "s3://bucket/locks?aws_secret_access_key=hunter2&aws_access_key_id=id";

@@ -241,7 +241,7 @@ async fn open_store_of_handle(
     handle: &Handle,
     path: &Path,
 ) -> Result<Store, CliError> {
-    if global.stores().is_empty() {
+    if global.store.is_empty() {
         // A forged file must not be able to redirect the user's credentials to another server.
         // In-memory stores are rejected too: we'd open an empty one and conclude that the lease was
         // lost.

@@ -61,9 +61,9 @@ mod worker;
 ///
 /// This forks, so it must be called before any thread or runtime exists. It also returns in the
 /// workers and their watchdogs.
-pub(crate) fn each(mut global: GlobalArgs, args: EachArgs) -> Result<u8, CliError> {
-    // Choose the store before forking, or every worker would repeat any warning or error about it.
-    global.store = vec![open::only_url(&global)?];
+pub(crate) fn each(global: GlobalArgs, args: EachArgs) -> Result<u8, CliError> {
+    // Check this before forking, or every worker would repeat the error.
+    open::only_url(&global)?;
 
     let options = BatchOptions { waits: !args.no_wait, max_failures: args.max_failures };
     let run_args = RunArgs {

@@ -68,14 +68,7 @@ pub(crate) async fn hold(global: &GlobalArgs, args: HoldArgs) -> Result<u8, CliE
     };
     let locks = request::lock_names(&args);
     // Rejects options that would be ignored, such as `--once` with several locks.
-    request::check(&args, locks.len(), global.stores().len())?;
-    // Other commands fall back to the default store with a warning, but programs rarely show our
-    // stderr. Whenever a program's environment was cleared, as under php-fpm, it would get `held`
-    // while the real holder still had the lock.
-    if global.stores().is_empty() {
-        return Err(CliError::new(exit::CONFIGURATION, "no store is set, and `hold` needs one")
-            .hint("set --store or LEASELOCK_STORE, for example to s3://BUCKET/locks"));
-    }
+    request::check(&args, locks.len(), global.store.len())?;
 
     let signals = Signals::listen()?;
     let pipes = Pipes::open().map_err(|error| {

@@ -41,7 +41,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &RunArgs) -> Result<u8, CliError> {
 pub(crate) fn elect(global: &GlobalArgs, args: ElectArgs) -> Result<u8, CliError> {
     // With several stores, the `RunArgs` below would request a quorum lock, which we don't support
     // for elections.
-    if global.stores().len() > 1 {
+    if global.store.len() > 1 {
         return Err(CliError::new(exit::USAGE, "an election needs a single --store"));
     }
     let args = RunArgs {
@@ -79,7 +79,7 @@ pub(super) fn plan_job<'a>(
     args: &'a RunArgs,
 ) -> Result<Job<'a>, CliError> {
     let locks = request::lock_names(args);
-    request::check(args, locks.len(), global.stores().len())?;
+    request::check(args, locks.len(), global.store.len())?;
 
     // `--max-hold` can end a lease before its TTL, so the grace period must fit within both.
     let shortest_lease = args.ttl.min(args.max_hold.unwrap_or(Duration::MAX));

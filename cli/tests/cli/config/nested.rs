@@ -110,7 +110,7 @@ fn inner_command_has_the_keys_of_variables_and_of_the_users_file(backend: Backen
 fn inner_command_reads_no_file_if_the_outer_one_reads_none() {
     let home = Home::new();
     home.write("[store-options]\naws_access_key_id = \"somebody-else\"\n");
-    let mut outer = home.leaselock(&["--config", "", "--store", "memory:///"]);
+    let mut outer = home.leaselock(&["--config", "", "--store", &home.store()]);
 
     let output = nest(&mut outer, "run", &["config"]);
 

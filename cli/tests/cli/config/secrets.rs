@@ -197,13 +197,14 @@ fn setting_in_the_wrong_argument_shows_no_secret() {
     let as_one_word = format!("--store s3://id:{SECRET}@b");
     let store = format!("s3://b?aws_secret_access_key={SECRET}");
     let settings = format!("store = {store:?}");
+    let home = Home::new();
     for (arguments, expected) in [
         (&["ls", as_one_word.as_str()][..], "as two arguments"),
         (&["run", "a", "true", "--store", store.as_str()][..], "put `--` before the command"),
         (&["--config", settings.as_str(), "ls"][..], "cannot read (hidden)"),
-        (&["--store", "memory:///", "ls", store.as_str()][..], "--store names another"),
+        (&["--store", &home.store(), "ls", store.as_str()][..], "--store names another"),
     ] {
-        let shown = everything(&Home::new().output(arguments));
+        let shown = everything(&home.output(arguments));
 
         assert_kept(expected, &shown);
         assert!(shown.contains(expected), "{shown}");

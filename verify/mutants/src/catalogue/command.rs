@@ -41,18 +41,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         caught_by: Rust("cli", "each::item_that_leaves_processes_running_has_failed"),
         edits: &[replace("cli/src/supervisor/term.rs", "child.item_end()", "child.work_end()")],
     },
-    // Reintroduces the bug fixed in c5f2a191.
     Mutant {
-        name: "quiet-hides-missing-store",
-        mistake: "with -q, a host that has no store set locks locally without a warning",
-        caught_by: Rust("cli", "config::no_store::missing_store_causes_one_message"),
-        edits: &[replace(
-            "cli/src/config/open.rs",
-            "format::print_status(&format!(\"no store is set: {scope} ({path})\"))",
-            "if !global.quiet {
-                format::print_status(&format!(\"no store is set: {scope} ({path})\"))
-            }",
-        )],
+        name: "local-store-in-quorum",
+        mistake: "each host counts its own directory as the same member of a quorum",
+        caught_by: Rust("cli", "config::stores::local_store_cannot_be_part_of_a_quorum"),
+        edits: &[replace("cli/src/config/stores.rs", "global.store.len() > 1", "false")],
     },
     // Reintroduces the bug fixed in b1c0d95d.
     Mutant {
