@@ -97,3 +97,21 @@ fn each_item_is_committed_once() {
     assert_code(&output, 0);
     assert_eq!(stdout(&output), "5\n");
 }
+
+#[test]
+fn setsid_as_the_program_is_refused_unless_it_waits() {
+    for call in [&["run"][..], &["run", "--once"], &["elect"], &["each"]] {
+        let sandbox = Sandbox::new();
+        fs::write(sandbox.file("items"), "item\n").unwrap();
+        let run = |setsid: &[&str]| {
+            let words = [call, &["a", "--"], setsid, &["sh", "-c", "touch ran"]].concat();
+            finish(sandbox.leaselock(&words).stdin(fs::File::open(sandbox.file("items")).unwrap()))
+        };
+
+        assert_code(&run(&["setsid"]), 64);
+        assert!(sandbox.stored().is_empty(), "{call:?}");
+
+        assert_code(&run(&["setsid", "-fw"]), 0);
+        assert!(sandbox.file("ran").exists(), "{call:?}");
+    }
+}

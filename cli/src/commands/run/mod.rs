@@ -28,6 +28,7 @@ use crate::watchdog::handle::WatchdogHandle;
 use crate::watchdog::{self, Leftovers, Role, Watchdog};
 
 mod campaign;
+mod setsid;
 
 /// Runs the child once under the lock, and returns the exit code.
 ///
@@ -80,6 +81,7 @@ pub(super) fn plan_job<'a>(
 ) -> Result<Job<'a>, CliError> {
     let locks = request::lock_names(args);
     request::check(args, locks.len(), global.store.len())?;
+    setsid::check_waits(&args.command)?;
 
     // `--max-hold` can end a lease before its TTL, so the grace period must fit within both.
     let shortest_lease = args.ttl.min(args.max_hold.unwrap_or(Duration::MAX));

@@ -1,0 +1,74 @@
+//! Refuses `setsid` without `--wait` as the user's program.
+//!
+//! The child leads its own process group, and a group leader can't start a session. So `setsid`
+//! forks, and exits with 0 at once. The real job then looks like a daemon that a successful command
+//! left behind: we would stop it, and report a success.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use crate::output::exit::{self, CliError};
+
+/// Fails if `command` is a call of `setsid` that wouldn't wait for its program.
+pub(super) fn check_waits(command: &[OsString]) -> Result<(), CliError> {
+    let Some((program, arguments)) = command.split_first() else { return Ok(()) };
+    let is_setsid = Path::new(program).file_name().is_some_and(|name| name == "setsid");
+    if !is_setsid || has_wait_option(arguments) {
+        return Ok(());
+    }
+
+    let message = "`setsid` would exit with 0 at once, and leaselock would then stop its program";
+    Err(CliError::new(exit::USAGE, message).hint("write `setsid --wait`, or leave out `setsid`"))
+}
+
+/// Reads `arguments` as `setsid` does. None of its options takes a value, and they end at `--` or
+/// at the program, whose own `-w` doesn't count.
+fn has_wait_option(arguments: &[OsString]) -> bool {
+    let words = arguments.iter().map(|word| word.to_string_lossy());
+    let mut options = words.take_while(|word| word.starts_with('-') && word != "-" && word != "--");
+    options.any(|option| match option.strip_prefix("--") {
+        // A long option may be abbreviated, and no other starts with `w`.
+        Some(name) => "wait".starts_with(name),
+        None => option.contains('w'),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_accepted(line: &str) -> bool {
+        check_waits(&line.split(' ').map(OsString::from).collect::<Vec<_>>()).is_ok()
+    }
+
+    #[test]
+    fn every_spelling_of_wait_is_accepted() {
+        for options in ["--wait", "--wai", "--w", "-w", "-fw", "-wc", "--fork -w", "-w --"] {
+            assert!(is_accepted(&format!("setsid {options} job")), "{options}");
+        }
+    }
+
+    #[test]
+    fn setsid_that_does_not_wait_is_refused() {
+        for line in [
+            "setsid",
+            "setsid job",
+            "/usr/bin/setsid job",
+            "./setsid -fc job",
+            "setsid --fork job",
+            "setsid job --wait",
+            "setsid -- -w",
+            "setsid - -w",
+            "setsid --waiting job",
+        ] {
+            assert!(!is_accepted(line), "{line}");
+        }
+    }
+
+    #[test]
+    fn other_programs_are_accepted() {
+        for line in ["man setsid", "setsid/job", "my-setsid job"] {
+            assert!(is_accepted(line), "{line}");
+        }
+    }
+}
