@@ -48,9 +48,17 @@ pub(crate) fn outer_locks() -> Vec<HeldLock> {
 /// Returns whether an outer `--once` may treat our exit code 0 as success. That no longer applies
 /// once its done file exists.
 pub(crate) fn is_under_outer_once() -> bool {
+    outer_done_file().is_some_and(|file| !file.exists())
+}
+
+/// Returns whether the work of an outer `--once` has been declared complete.
+pub(crate) fn is_outer_once_done() -> bool {
+    outer_done_file().is_some_and(|file| file.exists())
+}
+
+fn outer_done_file() -> Option<PathBuf> {
     let of_ancestor = || values_from_ancestors(DONE_FILE).into_iter().next().map(OsString::from);
-    let done_file = env::var_os(DONE_FILE).or_else(of_ancestor).map(PathBuf::from);
-    done_file.is_some_and(|file| !file.exists())
+    env::var_os(DONE_FILE).or_else(of_ancestor).map(PathBuf::from)
 }
 
 /// Returns the exit code to use when lock `name` is busy, which is normally `wanted`.

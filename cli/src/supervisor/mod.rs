@@ -89,8 +89,8 @@ struct Supervisor<'a> {
     was_stopped_for_lease: bool,
     /// The last external signal that asked the child to stop.
     stop_signal: Option<i32>,
-    /// Whether the child has ended and left processes in its session.
-    left_work_behind: bool,
+    /// As in [`ChildEnd`].
+    left_work: Option<String>,
     /// The first reason we gave the user for the end of the lease.
     lease_end_cause: Option<LeaseEndCause>,
     /// Our child processes as of a time when the watchdog was alive, so none of them descends from
@@ -123,7 +123,7 @@ impl<'a> Supervisor<'a> {
             child: None,
             was_stopped_for_lease: false,
             stop_signal: None,
-            left_work_behind: false,
+            left_work: None,
             lease_end_cause: None,
             unrelated_children: Vec::new(),
         }
@@ -166,7 +166,7 @@ impl<'a> Supervisor<'a> {
                     Some(FromWatchdog::Paused) => self.on_paused(),
                     Some(FromWatchdog::Resumed) => self.on_resumed(),
                     Some(FromWatchdog::Stopping) => self.on_stopping(),
-                    Some(FromWatchdog::LeftWorkBehind) => self.left_work_behind = true,
+                    Some(FromWatchdog::LeftWorkBehind(names)) => self.left_work = Some(names),
                     Some(FromWatchdog::Warning(text)) => self.alert(&text),
                     Some(FromWatchdog::NotStarted { code, message }) => {
                         break Err(CliError::new(code, message));
@@ -432,7 +432,7 @@ impl<'a> Supervisor<'a> {
             status,
             was_stopped_for_lease: self.was_stopped_for_lease,
             stop_signal: self.stop_signal,
-            left_work_behind: self.left_work_behind,
+            left_work: self.left_work.take(),
             has_done_file: self.done_file_exists(),
             lease_end_cause: self.lease_end_cause.take(),
             had_terminal,

@@ -37,8 +37,9 @@ pub(crate) struct ChildEnd {
     pub(crate) was_stopped_for_lease: bool,
     /// The last external signal that we forwarded as a request to stop.
     pub(crate) stop_signal: Option<i32>,
-    /// Whether the child left processes in its session. The watchdog has usually stopped them.
-    pub(crate) left_work_behind: bool,
+    /// Set if the child left processes in its session. The watchdog has usually stopped them.
+    /// Contains a few of their names, or an empty string if they couldn't be listed.
+    pub(crate) left_work: Option<String>,
     /// Whether the child of `--once` created its `LEASELOCK_DONE_FILE`. If so, its work counts as
     /// complete no matter how it ended.
     pub(crate) has_done_file: bool,
@@ -54,7 +55,7 @@ impl ChildEnd {
     /// forwarded signal or by us for any reason. Many programs then exit with 0, so that exit code
     /// doesn't prove that the work was done.
     fn was_asked_to_stop(&self) -> bool {
-        self.was_stopped_for_lease || self.stop_signal.is_some() || self.left_work_behind
+        self.was_stopped_for_lease || self.stop_signal.is_some() || self.left_work.is_some()
     }
 
     /// Returns the outcome to record in the lock's history.
@@ -105,7 +106,7 @@ impl ChildEnd {
         let is_own_fault = if self.was_stopped_for_lease {
             matches!(self.lease_end_cause, Some(LeaseEndCause::MaxHold(_)))
         } else {
-            self.stop_signal.is_none() && self.left_work_behind
+            self.stop_signal.is_none() && self.left_work.is_some()
         };
         match self.work_end() {
             WorkEnd::Interrupted(reason) if is_own_fault => WorkEnd::Failed(reason),

@@ -38,8 +38,8 @@ pub(crate) enum RunOutcome {
     Lost,
     /// The child ended by itself, but the lease had been lost by then.
     Overrun,
-    /// The child exited with 0 under a `--once`, ours or an outer one, but may not have finished
-    /// its work.
+    /// The child exited with 0, but we had to stop its background work. Under a `--once`, ours or
+    /// an outer one, any other doubt that the work is finished counts too.
     Unfinished,
     /// The child of `--once` succeeded, but we don't know whether the store recorded the success.
     Unrecorded,

@@ -421,7 +421,7 @@ impl Enforcer {
                 "processes that the command left in the background keep running without the lock",
             );
             if has_work {
-                self.events.push(FromWatchdog::LeftWorkBehind);
+                self.report_left_work();
             }
         }
         Some(exit.status)
@@ -580,7 +580,7 @@ impl Enforcer {
             }
             self.warn_with_names("stopping processes that the command left in the background");
             if has_work {
-                self.events.push(FromWatchdog::LeftWorkBehind);
+                self.report_left_work();
             }
         }
         // Leftovers get SIGTERM and the grace period even with `--on-lost kill`, which applies only
@@ -740,8 +740,11 @@ impl Enforcer {
 
     /// Warns the user with `text`, followed by the names of some live processes.
     fn warn_with_names(&mut self, text: &str) {
-        let names = self.tree.all().into_iter().map(|process| format::printable(&process.name));
-        self.events.push(FromWatchdog::Warning(with_names(text, &names.collect())));
+        self.events.push(FromWatchdog::Warning(with_names(text, &names_of(&self.tree.all()))));
+    }
+
+    fn report_left_work(&mut self) {
+        self.events.push(FromWatchdog::LeftWorkBehind(short_list(&names_of(&self.tree.work()))));
     }
 }
 
@@ -771,15 +774,24 @@ fn split_off_shell_commands(
     (commands, others)
 }
 
-/// Appends the first few `names` to `text`, so that even a large tree gives one short line. If
-/// there are no names, as when the tree isn't visible, the colon is omitted too.
+fn names_of(processes: &[ProcessInfo]) -> BTreeSet<String> {
+    processes.iter().map(|process| format::printable(&process.name)).collect()
+}
+
+/// Appends the first few `names` to `text`. If there are no names, as when the tree isn't visible,
+/// the colon is omitted too.
 fn with_names(text: &str, names: &BTreeSet<String>) -> String {
     if names.is_empty() {
         return text.to_owned();
     }
+    format!("{text}: {}", short_list(names))
+}
+
+/// Joins the first few `names`, so that even a large tree gives one short line.
+fn short_list(names: &BTreeSet<String>) -> String {
     let listed: Vec<_> = names.iter().take(MAX_NAMES).map(String::as_str).collect();
     let more = if names.len() > MAX_NAMES { ", …" } else { "" };
-    format!("{text}: {}{more}", listed.join(", "))
+    format!("{}{more}", listed.join(", "))
 }
 
 #[cfg(test)]

@@ -114,13 +114,12 @@ impl ProcessTree {
             return !self.poll_empty();
         }
 
-        let own_session = getsid(None);
         let mut has_work = false;
         self.walk(|process| {
             // Count a child of ours until we have reaped it. If it has only just exited, its own
             // children may have been reparented to us, and this walk would miss them.
             let may_work = process.is_alive || process.parent == getpid().as_raw();
-            has_work |= may_work && getsid(Some(Pid::from_raw(process.pid))) == own_session;
+            has_work |= may_work && is_in_our_session(process);
             Descend::Yes
         });
         has_work
@@ -150,6 +149,11 @@ impl ProcessTree {
     /// Returns the live processes, parents first. Empty if the tree isn't visible.
     pub(super) fn all(&self) -> Vec<ProcessInfo> {
         self.walk(|_| Descend::Yes)
+    }
+
+    /// Like [`all`](Self::all), but excludes daemons.
+    pub(super) fn work(&self) -> Vec<ProcessInfo> {
+        self.all().into_iter().filter(is_in_our_session).collect()
     }
 
     /// Like [`all`](Self::all), but excludes processes under a nested watchdog. Resuming those
@@ -328,6 +332,10 @@ impl ProcessTree {
 enum Descend {
     Yes,
     No,
+}
+
+fn is_in_our_session(process: &ProcessInfo) -> bool {
+    getsid(Some(Pid::from_raw(process.pid))) == getsid(None)
 }
 
 /// Looks up a process, even one that `/proc` hides. Returns `None` if it's gone.

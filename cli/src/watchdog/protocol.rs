@@ -71,8 +71,8 @@ pub(crate) enum FromWatchdog {
     /// that.
     Stopping,
     /// The child exited but left processes in its session. The watchdog terminates them if it's
-    /// allowed to.
-    LeftWorkBehind,
+    /// allowed to. Contains a few of their names, or an empty string if they can't be listed.
+    LeftWorkBehind(String),
     /// A warning to show to the user.
     Warning(String),
     /// The child has exited, as have all descendants that the watchdog is able and allowed to stop.

@@ -2,7 +2,9 @@
 
 use nix::sys::signal::Signal;
 
-use crate::support::{KINDS, Running, Sandbox, assert_code, line_of, report, stdout, unfolded};
+use crate::support::{
+    KINDS, Running, Sandbox, assert_code, line_of, report, stderr, stdout, unfolded,
+};
 
 /// A job that exits with 0 when it's signalled to stop.
 const POLITE: &str = "trap 'exit 0' TERM HUP; echo $$ > pid; while :; do sleep 0.05; done";
@@ -66,6 +68,66 @@ fn job_whose_work_in_the_background_is_stopped_was_interrupted() {
     let told = next_is_told(&sandbox, &[]);
 
     assert_eq!(told, "interrupted: it left processes running, exit 0");
+}
+
+/// Leaves a `sleep` in the session and a `tail` outside it. Waits until both have their names.
+const LEAVES_WORK: &str = r#"sleep 1000 & work=$!; setsid tail -f /dev/null & daemon=$!
+    until [ "$(cat /proc/$work/comm /proc/$daemon/comm | xargs)" = 'sleep tail' ]; do sleep 0.1; done
+    "#;
+
+#[test]
+fn job_whose_work_in_the_background_is_stopped_is_no_success() {
+    for subcommand in ["run", "elect"] {
+        let sandbox = Sandbox::new();
+        let script = format!("{LEAVES_WORK} echo ${{LEASELOCK_DONE_FILE-unset}}");
+        let call =
+            ["-q", subcommand, "--json", "--kill-grace=100ms", "a", "--", "sh", "-c", &script];
+
+        let output = sandbox.output(&call);
+
+        assert_code(&output, 122);
+        assert_eq!(report(&output)["outcome"], "unfinished");
+        assert_eq!(stdout(&output), "unset\n");
+        let messages = stderr(&output);
+        let hint = messages.lines().find(|line| line.contains("hint:")).unwrap();
+        assert!(hint.contains("sleep") && !hint.contains("tail"), "{hint}");
+        assert!(!messages.contains("LEASELOCK_DONE_FILE"), "{messages}");
+    }
+}
+
+#[test]
+fn daemon_does_not_change_the_exit_code_of_a_plain_run() {
+    let sandbox = Sandbox::new();
+    let options = ["run", "--ttl=3m", "--kill-grace=1m"];
+
+    let output =
+        sandbox.output(&[&options[..], &["a", "--", "sh", "-c", "setsid sleep 1000 &"]].concat());
+
+    assert_code(&output, 0);
+    assert!(stderr(&output).contains("left in the background"), "{output:?}");
+}
+
+#[test]
+fn service_with_workers_may_answer_term_with_0() {
+    let sandbox = Sandbox::new();
+    let script = format!("{LEAVES_WORK} {POLITE}");
+    let call = ["run", "--kill-grace=100ms", "a", "--", "sh", "-c", &script];
+    let running = Running::start(&mut sandbox.leaselock(&call));
+    line_of(&sandbox.file("pid"));
+
+    running.signal(Signal::SIGTERM);
+
+    assert_code(&running.output(), 0);
+}
+
+#[test]
+fn inner_job_may_leave_work_once_it_has_declared_the_outer_key_done() {
+    let sandbox = Sandbox::new();
+    let outer = ["run", "--once", "key", "--", env!("CARGO_BIN_EXE_leaselock")];
+    let script = format!(r#"{LEAVES_WORK} touch "$LEASELOCK_DONE_FILE""#);
+    let inner = ["run", "--kill-grace=100ms", "a", "--", "sh", "-c", &script];
+
+    assert_code(&sandbox.output(&[&outer[..], &inner].concat()), 0);
 }
 
 #[test]
