@@ -36,7 +36,9 @@
 //! exceptions:
 //!
 //! - The watchdog of a nested `leaselock run` is resumed, so that it can free its own lock.
-//! - If our signals can't reach a process, we can only warn about it.
+//! - If our signals can't reach a process, we can only warn about it. After a signal from outside,
+//!   we also keep the lock for such a process, while it's in the child's session and the lease
+//!   lasts.
 //!
 //! With `--on-lost warn` (`policy.stops_child()` is false), the deadlines are never reached.
 
@@ -89,7 +91,11 @@ pub(crate) struct Enforcer {
     /// Whether we have a controlling terminal.
     at_terminal: bool,
     deadlines: SignalDeadlines,
+    /// The first deadline according to the lease alone. Unlike `deadlines`, renewals keep moving it
+    /// while the tree is being terminated.
+    lease_deadline: Timestamp,
     phase: Phase,
+    survivors: Survivors,
     /// When the child was last sent SIGTERM.
     child_term_at: Option<Timestamp>,
     /// The processes that have already been sent SIGTERM.
@@ -120,6 +126,21 @@ enum Phase {
     Killed {
         since: Timestamp,
     },
+}
+
+/// What we do about processes in the child's session that survive SIGKILL, such as a step that a
+/// script runs with `sudo`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Survivors {
+    /// No signal has come from outside. If the child ends by itself, it has abandoned them, and
+    /// they may never exit.
+    Abandoned,
+    /// A signal from outside may end the child in the middle of a step, so we'll wait for them.
+    ToBeAwaited,
+    /// We're waiting for them, and have told the user.
+    Awaited,
+    /// The lease is ending, so waiting would protect nothing.
+    OutOfTime,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -153,7 +174,9 @@ impl Enforcer {
             child_exit: None,
             at_terminal: Terminal::find().exists(),
             deadlines,
+            lease_deadline: deadlines.first(),
             phase: Phase::Running,
+            survivors: Survivors::Abandoned,
             child_term_at: None,
             term_sent_to: BTreeSet::new(),
             pending_term: None,
@@ -202,6 +225,8 @@ impl Enforcer {
     /// Replaces the deadlines after the lease is renewed or lost. They take effect at the next
     /// [`step`](Self::step).
     pub(super) fn set_deadlines(&mut self, deadlines: SignalDeadlines) {
+        self.lease_deadline = deadlines.first();
+
         // Once termination has begun, a renewal must not postpone SIGKILL. Otherwise a process that
         // ignores SIGTERM would keep running, and keep the lock, for as long as renewals succeed.
         if !self.is_ending() {
@@ -212,6 +237,11 @@ impl Enforcer {
     /// Forwards a signal that the supervisor received on the child's behalf.
     pub(super) fn forward(&mut self, signal: i32) {
         let now = Timestamp::now();
+
+        // This applies even if the child has just ended, perhaps of its own copy of the signal.
+        if self.survivors == Survivors::Abandoned && signals::is_termination(signal) {
+            self.survivors = Survivors::ToBeAwaited;
+        }
 
         // Drop the signal: the child has been reaped, so its pid may have been reused.
         // `end_leftovers` deals with the rest of the tree.
@@ -406,6 +436,9 @@ impl Enforcer {
         }
 
         if self.is_stuck() {
+            if self.poll_awaits_survivors() {
+                return None;
+            }
             // SIGKILL didn't work, and waiting could take forever, so report the exit and let the
             // lock be released. Warn the user, as these processes may overlap with the next holder.
             self.warn_with_names("cannot stop background processes");
@@ -425,6 +458,28 @@ impl Enforcer {
             }
         }
         Some(exit.status)
+    }
+
+    /// Returns whether to keep the lock for processes that have survived SIGKILL. A break,
+    /// `--max-hold` or a store outage ends this wait.
+    fn poll_awaits_survivors(&mut self) -> bool {
+        let may_wait = matches!(self.survivors, Survivors::ToBeAwaited | Survivors::Awaited);
+        if !may_wait || !self.tree.poll_has_certain_work() {
+            return false;
+        }
+
+        if self.lease_deadline.reached(Timestamp::now()) {
+            self.survivors = Survivors::OutOfTime;
+            self.events.push(FromWatchdog::Stopping);
+            return false;
+        }
+
+        if self.survivors == Survivors::ToBeAwaited {
+            self.survivors = Survivors::Awaited;
+            let text = "keeping the lock until the processes that cannot be stopped have ended";
+            self.events.push(FromWatchdog::Warning(with_names(text, &names_of(&self.tree.work()))));
+        }
+        true
     }
 
     /// Takes the queued events for the supervisor, oldest first.
@@ -462,8 +517,8 @@ impl Enforcer {
         matches!(self.phase, Phase::Ending | Phase::Killed { .. })
     }
 
-    /// Whether `STUCK_AFTER` has passed since the first SIGKILL, so that survivors aren't worth
-    /// waiting for.
+    /// Whether `STUCK_AFTER` has passed since the first SIGKILL, so that the survivors won't die of
+    /// it.
     fn is_stuck(&self) -> bool {
         let Phase::Killed { since } = self.phase else { return false };
         since.plus(STUCK_AFTER).reached(Timestamp::now())
@@ -559,6 +614,7 @@ impl Enforcer {
     /// reported as cut short.
     fn end_because_of_lease(&mut self, now: Timestamp) {
         if !self.is_ending() {
+            self.survivors = Survivors::OutOfTime;
             self.events.push(FromWatchdog::Stopping);
             self.end_within_lease(now);
         }

@@ -125,6 +125,12 @@ impl ProcessTree {
         has_work
     }
 
+    /// Like [`poll_has_work`](Self::poll_has_work), but never counts a daemon. If the tree isn't
+    /// visible, only the child's process group is known to be in its session.
+    pub(super) fn poll_has_certain_work(&mut self) -> bool {
+        if self.is_visible { self.poll_has_work() } else { self.poll_group_alive() }
+    }
+
     /// Returns whether the child's process group has members, and clears `group` if not.
     fn poll_group_alive(&mut self) -> bool {
         // Only ESRCH proves that the group is empty. EPERM means that another user owns its

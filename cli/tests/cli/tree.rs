@@ -224,6 +224,95 @@ fn process_of_another_user_causes_a_warning() {
     assert_warning(&sandbox, &starter, other, "runs as another user");
 }
 
+/// A step that runs as another user, until the file `keep` is deleted.
+const FOREIGN_STEP: &str = "setpriv --reuid=65534 --clear-groups sh -c \
+    'echo $$ > step; while [ -e keep ]; do sleep 0.1; done' >/dev/null 2>&1";
+
+/// Starts `script`, which must run [`FOREIGN_STEP`], under a `leaselock` that can't signal that
+/// step. Then sends SIGTERM, which ends the script. Also returns the step's pid.
+fn terminate_during_foreign_step(
+    sandbox: &Sandbox,
+    options: &[&str],
+    script: &str,
+) -> (Running, Pid) {
+    require_root();
+    fs::set_permissions(sandbox.files(), PermissionsExt::from_mode(0o777)).unwrap();
+    fs::write(sandbox.file("keep"), "").unwrap();
+    let starter = ["setpriv", "--bounding-set=-kill", "--inh-caps=-kill"];
+    let run = [&["-q", "run", SHORT_GRACE], options, &["a", "--", "sh", "-c", script]].concat();
+    let run = Running::logging_to(&mut under(sandbox, &starter, &run), &sandbox.file("log"));
+    let step = pid_in(&sandbox.file("step"));
+    run.signal(Signal::SIGTERM);
+    (run, step)
+}
+
+fn waits_announced(sandbox: &Sandbox) -> usize {
+    fs::read_to_string(sandbox.file("log")).unwrap().matches("keeping the lock until").count()
+}
+
+#[test]
+#[ignore = "needs root"]
+fn lock_is_held_after_a_signal_until_an_unstoppable_step_ends() {
+    let sandbox = Sandbox::new();
+    let script = format!("{FOREIGN_STEP}; true");
+    let (run, step) = terminate_during_foreign_step(&sandbox, &["--ttl=12s"], &script);
+    wait_until("the wait or the release", || waits_announced(&sandbox) > 0 || !lives(run.pid()));
+    assert_eq!(sandbox.state("a"), "held");
+
+    // Three renewals take longer than the deadlines that applied when the signal arrived.
+    for _ in 0..3 {
+        let before = sandbox.record("a").text();
+        wait_until("a renewal", || sandbox.record("a").text() != before);
+    }
+    assert_code(&sandbox.output(&["run", "-n", "a", "--", "true"]), 75);
+    assert!(lives(step));
+
+    fs::remove_file(sandbox.file("keep")).unwrap();
+    assert_code(&run.output(), 143);
+    assert_eq!(sandbox.state("a"), "free");
+    assert_eq!(waits_announced(&sandbox), 1);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn break_ends_the_wait_for_an_unstoppable_step() {
+    let sandbox = Sandbox::new();
+    let script = format!("{FOREIGN_STEP}; true");
+    let (run, step) = terminate_during_foreign_step(&sandbox, &["--ttl=12s"], &script);
+    wait_until("the wait or the release", || waits_announced(&sandbox) > 0 || !lives(run.pid()));
+
+    assert_code(&sandbox.output(&["break", "a", "--force"]), 0);
+
+    assert_code(&run.output(), 120);
+    assert!(lives(step));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn max_hold_ends_the_wait_for_an_unstoppable_step() {
+    let sandbox = Sandbox::new();
+    let script = format!("{FOREIGN_STEP}; true");
+
+    let (run, step) = terminate_during_foreign_step(&sandbox, &["--max-hold=12s"], &script);
+
+    assert_code(&run.output(), 120);
+    assert_eq!(waits_announced(&sandbox), 1);
+    assert!(lives(step));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn unstoppable_daemon_does_not_keep_the_lock() {
+    let sandbox = Sandbox::new();
+    let script = format!("setsid {FOREIGN_STEP} & wait");
+
+    let (run, daemon) = terminate_during_foreign_step(&sandbox, &[], &script);
+
+    assert_code(&run.output(), 143);
+    assert_eq!(sandbox.state("a"), "free");
+    assert!(lives(daemon));
+}
+
 /// Runs `script` until `text` appears on stderr, and then lets it finish.
 fn assert_warning(sandbox: &Sandbox, starter: &[&str], script: &str, text: &str) {
     let start = [starter, &["sh", "-c", "exec \"$@\" 2> message", "sh"]].concat();
