@@ -24,7 +24,7 @@ const UNRECORDED_TARGET: &str = "leaselock::unrecorded";
 /// Target for warnings that a request keeps failing. Hidden by `-q`, since the request may still
 /// succeed.
 const OUTAGE_TARGET: &str = "leaselock::outage";
-/// Target for the warning that explains why the store refused a release. Hidden by `-q`.
+/// Target for the warning that explains why the store refused a release.
 const RELEASE_TARGET: &str = "leaselock::release";
 /// Target for the warning that `ALL_PROXY` is ignored. Hidden by `-q`.
 const PROXY_TARGET: &str = "leaselock::proxy";
@@ -67,7 +67,7 @@ fn start_alerts(is_quiet: bool) {
         .with_target(RESIZED_TARGET, LevelFilter::WARN)
         .with_target(UNRECORDED_TARGET, LevelFilter::WARN)
         .with_target(OUTAGE_TARGET, unless_quiet)
-        .with_target(RELEASE_TARGET, unless_quiet)
+        .with_target(RELEASE_TARGET, LevelFilter::WARN)
         .with_target(PROXY_TARGET, unless_quiet);
     let layer = tracing_subscriber::fmt::layer()
         .without_time()
