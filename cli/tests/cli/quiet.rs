@@ -5,11 +5,14 @@ use std::fs;
 use std::process::Output;
 use std::thread;
 
+use leaselock_test_support::emulators::Backend;
+use leaselock_test_support::proxy::Fault;
 use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL_ARG};
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
-    KINDS, Running, Sandbox, assert_code, line_of, lives, pid_in, stderr, wait_until, watchdog_of,
+    KINDS, Running, Sandbox, assert_code, line_of, lives, pid_in, stderr, under, wait_until,
+    watchdog_of,
 };
 
 const FOREVER: &str = "exec sleep 1000";
@@ -147,4 +150,33 @@ fn leader_names_each_loss() {
     let output = leader.output();
     assert_code(&output, 0);
     assert_one_line(&output, "stuck");
+}
+
+#[test]
+#[ignore = "needs an emulator"]
+fn refused_release_is_named() {
+    let job = "echo > ready; until [ -e go ]; do sleep 0.1; done";
+    for call in [
+        r#""$0" run a -- sh -c "$1""#,
+        r#""$0" run --once a -- sh -c "$1; exit 3""#,
+        r#""$0" elect a -- sh -c "$1""#,
+        r#"echo x | "$0" each --max-failures=1 a -- sh -c "$1; exit 3""#,
+        r#"{ until [ -s events ]; do sleep 0.1; done; sh -c "$1"; echo release; } | "$0" hold a > events"#,
+    ] {
+        let sandbox = Sandbox::new();
+        let url = Backend::Minio.fresh_url();
+        let (proxy, proxied_url) = url.proxied();
+        proxy.serve_copies();
+        let script = call.replace(r#""$0""#, r#""$0" -q --no-check"#);
+        let mut command = under(&sandbox, &["sh", "-c", &script], &[job]);
+        command.env("LEASELOCK_STORE", proxied_url).env("LEASELOCK_TTL", "1h");
+        let running = Running::start(&mut command);
+        line_of(&sandbox.file("ready"));
+
+        proxy.on_all_puts(Fault::Code(403, "AccessDenied"));
+        fs::write(sandbox.file("go"), "").unwrap();
+
+        let messages = stderr(&running.output());
+        assert!(messages.contains("refused the release"), "{call}: {messages}");
+    }
 }
