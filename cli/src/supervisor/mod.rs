@@ -17,7 +17,7 @@
 use std::time::Duration;
 
 use leaselock::{HolderId, LeasePhase, LeaseStatus, LeaseWatch, LossReason};
-use nix::libc::SIGCONT;
+use nix::libc::{SIGCONT, SIGHUP};
 use nix::unistd::{Pid, getpid};
 
 use crate::clock::{self, Timestamp};
@@ -26,7 +26,7 @@ use crate::output::{format, redact};
 use crate::supervisor::done_file::DoneFile;
 use crate::supervisor::outcome::{ChildEnd, LeaseEndCause, Outcome};
 use crate::supervisor::terminal_state::{AfterChildStop, TerminalState};
-use crate::sys::process::{ChildStatus, Environment};
+use crate::sys::process::{self, ChildStatus, Environment};
 use crate::sys::procfs;
 use crate::sys::signals::{self, JOB_CONTROL, SignalEvent, Signals};
 use crate::sys::terminal::{self, Terminal};
@@ -90,6 +90,8 @@ struct Supervisor<'a> {
     /// The last external signal that asked the child to stop.
     stop_signal: Option<i32>,
     /// As in [`ChildEnd`].
+    terminal_signal: Option<i32>,
+    /// As in [`ChildEnd`].
     left_work: Option<String>,
     /// The first reason we gave the user for the end of the lease.
     lease_end_cause: Option<LeaseEndCause>,
@@ -123,6 +125,7 @@ impl<'a> Supervisor<'a> {
             child: None,
             was_stopped_for_lease: false,
             stop_signal: None,
+            terminal_signal: None,
             left_work: None,
             lease_end_cause: None,
             unrelated_children: Vec::new(),
@@ -151,7 +154,7 @@ impl<'a> Supervisor<'a> {
         self.send_holders_if_changed();
         self.watchdog.send(&ToWatchdog::Start {
             environment,
-            gets_terminal: self.terminal.child_starts_in_foreground(),
+            gets_terminal: self.terminal.give_to_child_at_start(),
             deadlines: self.deadlines,
         });
 
@@ -167,6 +170,7 @@ impl<'a> Supervisor<'a> {
                     Some(FromWatchdog::Resumed) => self.on_resumed(),
                     Some(FromWatchdog::Stopping) => self.on_stopping(),
                     Some(FromWatchdog::LeftWorkBehind(names)) => self.left_work = Some(names),
+                    Some(FromWatchdog::GroupSignalled(signal)) => self.note_terminal_signal(signal),
                     Some(FromWatchdog::Warning(text)) => self.alert(&text),
                     Some(FromWatchdog::NotStarted { code, message }) => {
                         break Err(CliError::new(code, message));
@@ -246,6 +250,15 @@ impl<'a> Supervisor<'a> {
         let casts_doubt = self.config.is_under_once && signals::is_termination(signal);
         if casts_doubt || signals::may_ask_to_stop(signal) {
             self.stop_signal = Some(signal);
+        }
+    }
+
+    /// Records a signal that the terminal may have sent to the child's group. If we've forwarded a
+    /// request to stop, that request stands, and this may be the same signal.
+    fn note_terminal_signal(&mut self, signal: i32) {
+        if self.stop_signal.is_none() {
+            self.stop_signal = Some(signal);
+            self.terminal_signal = Some(signal);
         }
     }
 
@@ -395,6 +408,11 @@ impl<'a> Supervisor<'a> {
     /// Called when the watchdog reports that the child and its descendants have ended. Returns a
     /// summary of the run.
     async fn on_child_ended(&mut self, status: ChildStatus) -> ChildEnd {
+        // A hangup ends the child's input at once, but SIGHUP comes only when the user's shell
+        // reacts. By then, the child may have taken the end of its input for the end of its work.
+        if self.terminal.has_hung_up_on_child() && !process::is_ignored(SIGHUP) {
+            self.note_terminal_signal(SIGHUP);
+        }
         let had_terminal = self.terminal.take_from_child();
 
         // Drain any queued signals. They were meant for the child, and would otherwise interrupt
@@ -432,6 +450,7 @@ impl<'a> Supervisor<'a> {
             status,
             was_stopped_for_lease: self.was_stopped_for_lease,
             stop_signal: self.stop_signal,
+            terminal_signal: self.terminal_signal,
             left_work: self.left_work.take(),
             has_done_file: self.done_file_exists(),
             lease_end_cause: self.lease_end_cause.take(),

@@ -35,8 +35,11 @@ pub(crate) struct ChildEnd {
     /// Also set if a request to end, such as SIGINT, SIGTERM or SIGQUIT, arrives while the child is
     /// paused for a late renewal, because the watchdog then stops waiting for that renewal.
     pub(crate) was_stopped_for_lease: bool,
-    /// The last external signal that we forwarded as a request to stop.
+    /// The last external signal that asked the child to stop, whether we forwarded it or the
+    /// terminal sent it.
     pub(crate) stop_signal: Option<i32>,
+    /// The signal that the terminal sent to the child's process group instead of ours, if any.
+    pub(crate) terminal_signal: Option<i32>,
     /// Set if the child left processes in its session. The watchdog has usually stopped them.
     /// Contains a few of their names, or an empty string if they couldn't be listed.
     pub(crate) left_work: Option<String>,
@@ -51,8 +54,8 @@ pub(crate) struct ChildEnd {
 }
 
 impl ChildEnd {
-    /// Returns whether the child or its background processes were asked to stop, either by a
-    /// forwarded signal or by us for any reason. Many programs then exit with 0, so that exit code
+    /// Returns whether the child or its background processes were asked to stop, either by an
+    /// external signal or by us for any reason. Many programs then exit with 0, so that exit code
     /// doesn't prove that the work was done.
     fn was_asked_to_stop(&self) -> bool {
         self.was_stopped_for_lease || self.stop_signal.is_some() || self.left_work.is_some()
@@ -71,7 +74,7 @@ impl ChildEnd {
 
         if !self.was_asked_to_stop() {
             return match self.fatal_signal() {
-                // The terminal sends these only to the child, so we see just their effect.
+                // The witness misses these if the child has moved to another process group.
                 Some(SIGINT | SIGQUIT | SIGHUP) if self.had_terminal => {
                     WorkEnd::Interrupted(status)
                 }

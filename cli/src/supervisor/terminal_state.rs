@@ -22,6 +22,9 @@ pub(super) struct TerminalState {
     suspension: Suspension,
     /// Whether we took the terminal from the child for a pause, and so have to give it back.
     is_borrowed: bool,
+    /// Whether we've given the terminal to the child, and haven't taken it back. After a hangup,
+    /// the terminal can no longer tell us.
+    is_with_child: bool,
 }
 
 /// Whether job control has stopped the child. This is separate from a *pause*, in which the
@@ -49,7 +52,13 @@ pub(super) enum AfterChildStop {
 
 impl TerminalState {
     pub(super) fn new(terminal: Terminal) -> Self {
-        Self { terminal, child_group: None, suspension: Suspension::None, is_borrowed: false }
+        Self {
+            terminal,
+            child_group: None,
+            suspension: Suspension::None,
+            is_borrowed: false,
+            is_with_child: false,
+        }
     }
 
     /// Whether there is a controlling terminal at all.
@@ -57,11 +66,17 @@ impl TerminalState {
         self.terminal.exists()
     }
 
-    /// Whether the child gets the terminal from its start. It does if we are in the foreground,
-    /// stdin is a terminal, and stdout is no pipe. Otherwise it would take the keyboard from the
-    /// shell, or from a program such as `less` in our pipeline.
-    pub(super) fn child_starts_in_foreground(&self) -> bool {
-        self.terminal.should_go_to_child()
+    /// Decides whether the child gets the terminal from its start. It does if we are in the
+    /// foreground, stdin is a terminal, and stdout is no pipe. Otherwise it would take the keyboard
+    /// from the shell, or from a program such as `less` in our pipeline.
+    pub(super) fn give_to_child_at_start(&mut self) -> bool {
+        self.is_with_child = self.terminal.should_go_to_child();
+        self.is_with_child
+    }
+
+    /// Whether the terminal has hung up while the child had it.
+    pub(super) fn has_hung_up_on_child(&self) -> bool {
+        self.is_with_child && self.terminal.has_hung_up()
     }
 
     pub(super) fn on_child_forked(&mut self, group: Pid) {
@@ -155,7 +170,8 @@ impl TerminalState {
 
     /// Takes the terminal if the child has it, and returns whether it had. A child that has not
     /// been forked cannot have it.
-    pub(super) fn take_from_child(&self) -> bool {
+    pub(super) fn take_from_child(&mut self) -> bool {
+        self.is_with_child = false;
         match self.child_group {
             Some(group) => self.terminal.take_back(group),
             None => false,
@@ -163,12 +179,13 @@ impl TerminalState {
     }
 
     /// Brings the child to the foreground, if it has been forked and our own group is there now.
-    fn give_to_child(&self) {
+    fn give_to_child(&mut self) {
         // After `bg`, the shell has the terminal, and we must not take it away from the prompt.
         if let Some(group) = self.child_group
             && self.terminal.is_ours()
         {
             self.terminal.give(group);
+            self.is_with_child = true;
         }
     }
 }

@@ -45,6 +45,13 @@ pub(crate) fn fork() -> nix::Result<ForkResult> {
     unsafe { nix::unistd::fork() }
 }
 
+/// Ends a forked process without running the exit handlers or flushing the buffers that it copied
+/// from its parent.
+pub(crate) fn exit_immediately(code: i32) -> ! {
+    // SAFETY: the call takes only an integer, and doesn't return.
+    unsafe { libc::_exit(code) }
+}
+
 /// Allocates `count` zeroed atomics in memory shared with all processes that we fork from now on.
 pub(crate) fn shared_atomics(count: NonZeroUsize) -> nix::Result<&'static [AtomicUsize]> {
     let bytes = count.saturating_mul(const { NonZeroUsize::new(size_of::<usize>()).unwrap() });
@@ -221,6 +228,17 @@ pub(crate) fn is_ignored(signal: i32) -> bool {
     let result = unsafe { libc::sigaction(signal, std::ptr::null(), &raw mut action) };
     // The call fails for an invalid signal number, which we treat as not ignored.
     result == 0 && action.sa_sigaction == libc::SIG_IGN
+}
+
+/// Returns whether `signal` has arrived while it was blocked.
+pub(crate) fn is_pending(signal: i32) -> bool {
+    // SAFETY: sigset_t is plain data, for which all zeros is a valid value.
+    let mut pending: libc::sigset_t = unsafe { std::mem::zeroed() };
+    // SAFETY: `pending` is valid for the first call to write, and for the second to read.
+    unsafe {
+        libc::sigpending(&raw mut pending) == 0
+            && libc::sigismember(&raw const pending, signal) == 1
+    }
 }
 
 /// Removes the handler for `signal`, which tokio can't do. We need this to die of SIGINT after a

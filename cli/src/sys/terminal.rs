@@ -32,6 +32,12 @@ impl Terminal {
         self.device.is_some()
     }
 
+    /// Returns whether the terminal has gone away since we opened it, for example because its
+    /// window was closed.
+    pub(crate) fn has_hung_up(&self) -> bool {
+        self.device.as_ref().is_some_and(|device| tcgetpgrp(device.as_fd()).is_err())
+    }
+
     /// Returns whether our own process group has the terminal. False if the job is in the
     /// background, if we've given the terminal to the child, or if there is no terminal.
     pub(crate) fn is_ours(&self) -> bool {

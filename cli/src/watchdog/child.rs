@@ -15,6 +15,7 @@ use nix::unistd::{Pid, getpid, getppid, setpgid};
 use crate::output::exit::{self, CliError};
 use crate::sys::process::{self, Environment};
 use crate::sys::terminal::Terminal;
+use crate::watchdog::witness::Invitation;
 
 /// systemd sets these to the pid of the process it starts, which is the supervisor. A program
 /// ignores its sockets or systemd's watchdog if the pid isn't its own, so we rewrite them for the
@@ -38,6 +39,7 @@ pub(super) fn start(
     command: &[OsString],
     setup: ChildSetup,
     stderr: Option<&PipeWriter>,
+    witness: Option<Invitation>,
     report_pid: impl Fn(Pid) + Send + Sync + 'static,
 ) -> Result<Pid, CliError> {
     // Defensive: the command-line parser requires CMD.
@@ -63,6 +65,10 @@ pub(super) fn start(
         // This is off with `--on-lost warn`, where we never stop the child.
         if setup.dies_with_parent {
             request_term_at_death_of(watchdog)?;
+        }
+
+        if let Some(witness) = &witness {
+            witness.join(child)?;
         }
 
         // Report the pid before taking the terminal, since the supervisor needs it to take the

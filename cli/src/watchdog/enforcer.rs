@@ -62,6 +62,7 @@ use crate::watchdog::deadlines::{SignalDeadlines, StopPolicy};
 use crate::watchdog::process_tree::ProcessTree;
 use crate::watchdog::protocol::FromWatchdog;
 use crate::watchdog::unstoppable::{self, UnstoppableProcesses};
+use crate::watchdog::witness::Witness;
 
 /// The longest we sleep before reading the clocks again. Timers don't advance while the host is
 /// suspended, so a single long sleep could let the child run far beyond its lease. The value trades
@@ -90,6 +91,7 @@ pub(crate) struct Enforcer {
     child_exit: Option<ChildExit>,
     /// Whether we have a controlling terminal.
     at_terminal: bool,
+    witness: Option<Witness>,
     deadlines: SignalDeadlines,
     /// The first deadline according to the lease alone. Unlike `deadlines`, renewals keep moving it
     /// while the tree is being terminated.
@@ -165,6 +167,7 @@ impl Enforcer {
         policy: StopPolicy,
         tree: ProcessTree,
         child: Pid,
+        witness: Option<Witness>,
         deadlines: SignalDeadlines,
     ) -> Self {
         Self {
@@ -173,6 +176,7 @@ impl Enforcer {
             child,
             child_exit: None,
             at_terminal: Terminal::find().exists(),
+            witness,
             deadlines,
             lease_deadline: deadlines.first(),
             phase: Phase::Running,
@@ -194,7 +198,7 @@ impl Enforcer {
         child: Pid,
         deadlines: SignalDeadlines,
     ) -> Self {
-        let mut enforcer = Self::new(policy, tree, child, deadlines);
+        let mut enforcer = Self::new(policy, tree, child, None, deadlines);
         let now = Timestamp::now();
 
         // The child asked Linux for a SIGTERM when its parent dies, so it has already had one.
@@ -331,8 +335,14 @@ impl Enforcer {
         let now = Timestamp::now();
         self.reap_children(now);
 
+        // The witness normally stays until the tree is empty, because ^C can also cut background
+        // work short. But a tree that isn't visible would never look empty with the witness in it.
+        if self.child_exit.is_some() && !self.tree.is_visible() {
+            self.dismiss_witness();
+        }
+
         // Nothing is left to stop. Carrying on would wrongly tell the user that we're stopping it.
-        if self.tree.poll_empty() {
+        if self.child_exit.is_some() && self.tree.poll_empty() {
             return;
         }
 
@@ -431,24 +441,36 @@ impl Enforcer {
     /// otherwise keep the lock forever.
     pub(super) fn poll_exit(&mut self) -> Option<ChildStatus> {
         let exit = self.child_exit?;
-        if self.tree.poll_empty() {
-            return Some(exit.status);
-        }
 
+        // With a witness, only `/proc` says that the tree is empty, and reading it can fail.
+        // Dismiss the witness, so that the kernel can confirm it.
+        if self.tree.poll_empty() {
+            self.dismiss_witness();
+        }
+        if !self.tree.poll_empty() && self.poll_awaits_leftovers(exit.at) {
+            return None;
+        }
+        self.dismiss_witness();
+        Some(exit.status)
+    }
+
+    /// Returns whether to keep waiting for the processes that have outlived the child. If not,
+    /// warns the user about them.
+    fn poll_awaits_leftovers(&mut self, child_ended_at: Timestamp) -> bool {
         if self.is_stuck() {
             if self.poll_awaits_survivors() {
-                return None;
+                return true;
             }
             // SIGKILL didn't work, and waiting could take forever, so report the exit and let the
             // lock be released. Warn the user, as these processes may overlap with the next holder.
             self.warn_with_names("cannot stop background processes");
         } else if self.policy.stops_child() {
             // The remaining processes are being terminated, or soon will be.
-            return None;
+            return true;
         } else {
             let has_work = self.tree.poll_has_work();
-            if has_work && self.is_in_grace(exit.at, Timestamp::now()) {
-                return None;
+            if has_work && self.is_in_grace(child_ended_at, Timestamp::now()) {
+                return true;
             }
             self.warn_with_names(
                 "processes that the command left in the background keep running without the lock",
@@ -457,7 +479,7 @@ impl Enforcer {
                 self.report_left_work();
             }
         }
-        Some(exit.status)
+        false
     }
 
     /// Returns whether to keep the lock for processes that have survived SIGKILL. A break,
@@ -539,6 +561,14 @@ impl Enforcer {
     /// Reaps the child and any orphans that have exited, and records changes in the child's state.
     fn reap_children(&mut self, now: Timestamp) {
         while let Some((pid, status)) = process::reap_next(self.child) {
+            if let Some(witness) = &mut self.witness
+                && witness.pid() == Some(pid)
+                && !matches!(status, ChildStatus::Stopped(_))
+            {
+                witness.on_reaped();
+                self.tree.forget_unrelated_child(pid);
+            }
+
             // Orphans only need to be reaped. Once the child has exited, an orphan may reuse its
             // pid, and must not overwrite its status.
             if pid != self.child || self.child_exit.is_some() {
@@ -558,6 +588,16 @@ impl Enforcer {
                 }
             }
         }
+    }
+
+    /// Ends the witness, if there still is one, and tells the supervisor what it has seen.
+    fn dismiss_witness(&mut self) {
+        let Some(mut witness) = self.witness.take() else { return };
+        let Some(pid) = witness.pid() else { return };
+        if let Some(signal) = witness.dismiss() {
+            self.events.push(FromWatchdog::GroupSignalled(signal));
+        }
+        self.tree.forget_unrelated_child(pid);
     }
 
     /// Pauses the tree if a late renewal is possible. Returns whether all of its work has stopped.

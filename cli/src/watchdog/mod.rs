@@ -7,6 +7,8 @@
 //! - The *child* is the user's command (CMD in the help), and is started by the watchdog. The child
 //!   and all its descendants form the *tree*.
 //!
+//! At a terminal, the watchdog also starts an idle fourth process, the [`witness`].
+//!
 //! ```text
 //! supervisor ── ToWatchdog: start, deadlines, holders, signals ──► watchdog ──► child ──► …
 //!            ◄── FromWatchdog: forked, paused, stopping, ended ───
@@ -43,12 +45,14 @@ use crate::output::format;
 use crate::sys::capture;
 use crate::sys::process;
 use crate::sys::procfs::WATCHDOG_NAME;
+use crate::sys::terminal::Terminal;
 use crate::watchdog::child::ChildSetup;
 use crate::watchdog::deadlines::{SignalDeadlines, StopPolicy};
 use crate::watchdog::enforcer::Enforcer;
 use crate::watchdog::handle::WatchdogHandle;
 use crate::watchdog::process_tree::ProcessTree;
 use crate::watchdog::protocol::{FromWatchdog, Item, Receiver, ToWatchdog};
+use crate::watchdog::witness::Witness;
 
 mod child;
 pub(crate) mod deadlines;
@@ -57,6 +61,7 @@ pub(crate) mod handle;
 pub(crate) mod process_tree;
 pub(crate) mod protocol;
 mod unstoppable;
+mod witness;
 
 /// Returns the error for a lease that ran out after it was acquired but before the child started.
 pub(crate) fn lost_before_start() -> CliError {
@@ -234,10 +239,17 @@ impl Watchdog {
             return Err(lost_before_start());
         }
 
-        // Create the tree first: this makes us adopt orphans, and the child may detach a daemon
-        // immediately. There are no unrelated children to spare, because all of the watchdog's
-        // children come from the user's command.
-        let tree = ProcessTree::new(Vec::new());
+        // Even a child that starts in the background gets the terminal when it prompts.
+        let started = if Terminal::find().exists() { Some(Witness::start()) } else { None };
+        let started = started.transpose().map_err(|error| {
+            CliError::new(exit::INTERNAL, format!("cannot watch for Ctrl-C: {error}"))
+        })?;
+        let (witness, invitation) = started.unzip();
+
+        // Create the tree before the child: this makes us adopt orphans, and the child may detach a
+        // daemon immediately. All our children but the witness come from the user's command.
+        let witness_pid = witness.as_ref().and_then(Witness::pid);
+        let tree = ProcessTree::new(witness_pid.into_iter().map(Pid::as_raw).collect());
 
         // The child reports its own pid before exec. If we reported it afterwards and died in
         // between, the supervisor wouldn't know that there's a child to stop.
@@ -245,8 +257,9 @@ impl Watchdog {
         let report_pid =
             move |pid: Pid| protocol::send(&to_supervisor, &FromWatchdog::Forked(pid.as_raw()));
 
-        let child = child::start(command, setup, self.child_stderr.as_ref(), report_pid)?;
-        let mut enforcer = Enforcer::new(policy, tree, child, deadlines);
+        let stderr = self.child_stderr.as_ref();
+        let child = child::start(command, setup, stderr, invitation, report_pid)?;
+        let mut enforcer = Enforcer::new(policy, tree, child, witness, deadlines);
         enforcer.check_command(command);
         Ok(enforcer)
     }

@@ -55,8 +55,8 @@ pub(crate) struct ProcessTree {
     adopts_orphans: bool,
     /// Whether we can find all of the tree's processes through `/proc`.
     is_visible: bool,
-    /// Children of this process that aren't part of the tree. The watchdog has none. The supervisor
-    /// may have some, for example as a container's first process, which adopts all orphans.
+    /// Children of this process that aren't part of the tree. The watchdog has only its witness.
+    /// The supervisor may have some as a container's first process, which adopts all orphans.
     unrelated_children: Vec<i32>,
     /// The processes that [`resume`](Self::resume) sends SIGCONT to. A pause adds only those that
     /// it stopped itself, because the user's command may have stopped others on purpose.
@@ -83,6 +83,12 @@ impl ProcessTree {
     /// Sets the child's process group, once the child has started.
     pub(super) fn with_group(self, group: Pid) -> Self {
         Self { group: Some(group), ..self }
+    }
+
+    /// Called when one of the unrelated children has been reaped. A process of the tree may reuse
+    /// its pid, and must not be spared.
+    pub(super) fn forget_unrelated_child(&mut self, pid: Pid) {
+        self.unrelated_children.retain(|child| *child != pid.as_raw());
     }
 
     pub(super) fn is_visible(&self) -> bool {

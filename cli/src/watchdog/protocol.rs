@@ -73,6 +73,9 @@ pub(crate) enum FromWatchdog {
     /// The child exited but left processes in its session. The watchdog terminates them if it's
     /// allowed to. Contains a few of their names, or an empty string if they can't be listed.
     LeftWorkBehind(String),
+    /// The child's process group got SIGINT, SIGQUIT or SIGHUP, either from the terminal or from
+    /// us. Sent only at a terminal, after the child has exited.
+    GroupSignalled(i32),
     /// A warning to show to the user.
     Warning(String),
     /// The child has exited, as have all descendants that the watchdog is able and allowed to stop.

@@ -225,3 +225,23 @@ fn closed_terminal_ends_cmd_and_releases_the_lock() {
         assert!(ended == "interrupted" || ended == "failed", "{ended}, stopped: {stopped}");
     }
 }
+
+#[test]
+#[ignore = "needs tmux"]
+fn job_that_answers_a_hangup_with_0_is_not_done() {
+    for (before, script) in [
+        ("", "trap 'exit 0' HUP; echo > ready; while :; do sleep 0.1; done"),
+        // This shell survives the hangup, so the job gets no SIGHUP. Its input just ends.
+        ("trap : HUP; ", "echo > ready; read line; exit 0"),
+    ] {
+        let sandbox = Sandbox::new();
+        let terminal = open(&sandbox);
+        type_run(&terminal, &sandbox, [before, ""], "--once", script);
+        line_of(&sandbox.file("ready"));
+
+        drop(terminal);
+
+        wait_until("the release", || sandbox.state("a") != "held");
+        assert_eq!(sandbox.show("a")["history"][0]["ended"], "interrupted", "{script}");
+    }
+}
