@@ -34,6 +34,37 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "true",
         )],
     },
+    Mutant {
+        name: "control-c-is-success",
+        mistake: "a job that answers Ctrl-C with exit code 0 counts as done",
+        caught_by: Rust("cli", "terminal::job_that_answers_a_key_with_0_is_not_done"),
+        edits: &[replace("cli/src/watchdog/witness.rs", "process::is_pending(*signal)", "false")],
+    },
+    Mutant {
+        name: "stopped-work-is-success",
+        mistake: "a plain run exits with 0 although it has stopped the job's background work",
+        caught_by: Rust(
+            "cli",
+            "outcomes::job_whose_work_in_the_background_is_stopped_is_no_success",
+        ),
+        edits: &[replace("cli/src/supervisor/term.rs", "self.has_cut_work_short(child)", "false")],
+    },
+    Mutant {
+        name: "setsid-is-success",
+        mistake: "a job that setsid has detached is stopped, and counts as done",
+        caught_by: Rust("cli", "daemons::setsid_as_the_program_is_refused_unless_it_waits"),
+        edits: &[replace(
+            "cli/src/commands/run/setsid.rs",
+            "|| «has_wait_option(arguments)»",
+            "true",
+        )],
+    },
+    Mutant {
+        name: "unstoppable-step-loses-lock",
+        mistake: "after a signal, the lock is released while another user's step is running",
+        caught_by: Rust("cli", "tree::lock_is_held_after_a_signal_until_an_unstoppable_step_ends"),
+        edits: &[replace("cli/src/watchdog/enforcer.rs", "self.poll_awaits_survivors()", "false")],
+    },
     // Reintroduces the bug fixed in 07706f54.
     Mutant {
         name: "hanging-item-not-failed",
