@@ -17,7 +17,7 @@ pub(crate) const LOST: u8 = 120;
 /// The work ran to completion, but the lease had been lost or broken by then, so another holder may
 /// have been working concurrently.
 pub(crate) const OVERRUN: u8 = 121;
-/// The `--once` child exited with 0, but its work may be unfinished. Also used when a command
+/// The child exited with 0, but its work may be unfinished. Also used when a command
 /// nested in an outer `--once` would otherwise exit with 0 because its lock is busy.
 pub(crate) const UNFINISHED: u8 = 122;
 /// The `--once` key has reached `--max-attempts`, so the child wasn't run.
