@@ -72,7 +72,8 @@ fn job_whose_work_in_the_background_is_stopped_was_interrupted() {
 
 /// Leaves a `sleep` in the session and a `tail` outside it. Waits until both have their names.
 const LEAVES_WORK: &str = r#"sleep 1000 & work=$!; setsid tail -f /dev/null & daemon=$!
-    until [ "$(cat /proc/$work/comm /proc/$daemon/comm | xargs)" = 'sleep tail' ]; do sleep 0.1; done
+    until [ "$(cat /proc/$work/comm /proc/$daemon/comm | xargs)" = 'sleep tail' ]
+    do sleep 0.1; done
     "#;
 
 #[test]

@@ -161,7 +161,8 @@ fn refused_release_is_named() {
         r#""$0" run --once a -- sh -c "$1; exit 3""#,
         r#""$0" elect a -- sh -c "$1""#,
         r#"echo x | "$0" each --max-failures=1 a -- sh -c "$1; exit 3""#,
-        r#"{ until [ -s events ]; do sleep 0.1; done; sh -c "$1"; echo release; } | "$0" hold a > events"#,
+        r#"{ until [ -s events ]; do sleep 0.1; done; sh -c "$1"; echo release; } |
+            "$0" hold a > events"#,
     ] {
         let sandbox = Sandbox::new();
         let url = Backend::Minio.fresh_url();
