@@ -76,6 +76,31 @@ fn call_that_is_skipped_for_another_schedule_says_so_whoever_began_the_period() 
 }
 
 #[test]
+fn moved_schedule_is_78_whatever_the_options_until_the_command_in_its_hint_is_run() {
+    let sandbox = Sandbox::new();
+    let run_in = |zone: &str, options: &[&str]| {
+        let schedule = ["-q", "run", "--once-per", DECADE, "--timezone", zone];
+        sandbox.output(&[&schedule, options, &["ana's bill", "--", "echo", "ran"]].concat())
+    };
+    assert_eq!(stdout(&run_in("Europe/Berlin", &[])), "ran\n");
+
+    for options in [&[][..], &["--skip-if-busy"], &["-n", "-E", "0"]] {
+        let refused = run_in("UTC", options);
+        assert_code(&refused, 78);
+        assert_eq!(stdout(&refused), "");
+    }
+
+    let said = stderr(&run_in("UTC", &[]));
+    assert!(said.contains(r#""3650d""#) && said.contains(r#""3650d (Europe/Berlin)""#), "{said}");
+    let (_, hint) = said.split_once("`leaselock ").unwrap();
+    let (forget, _) = hint.split_once('`').unwrap();
+    let script = format!("{} {forget}", env!("CARGO_BIN_EXE_leaselock"));
+    // `run` passes the store on to the shell.
+    assert_code(&sandbox.output(&["run", "shell", "--", "sh", "-c", &script]), 0);
+    assert_eq!(stdout(&run_in("UTC", &[])), "ran\n");
+}
+
+#[test]
 fn run_that_is_killed_in_the_next_period_gives_that_no_success() {
     let sandbox = Sandbox::new();
     let script = r#"touch "$LEASELOCK_DONE_FILE"; date -d $LEASELOCK_PERIOD_END +%s > end

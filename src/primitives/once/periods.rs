@@ -145,8 +145,8 @@ impl<'a> PeriodCall<'a> {
     /// progress and `may_advance` is set, advances it to the call's period.
     ///
     /// # Errors
-    /// Fails if the call is late. Also fails if the record is ahead, has an outdated success,
-    /// belongs to unscheduled work, or can't be read or written.
+    /// Fails if the call is late. Also fails if the record is ahead, has an outdated success or one
+    /// that the call would repeat, belongs to unscheduled work, or can't be read or written.
     pub(super) async fn enter(&mut self, may_advance: bool) -> Result<Entered> {
         loop {
             let wait = if self.is_late { Wait::Try } else { self.wait() };
@@ -163,6 +163,7 @@ impl<'a> PeriodCall<'a> {
                 }
                 self.refuse_future(record)?;
                 self.refuse_outdated_success(record)?;
+                self.refuse_moved_schedule(record)?;
                 self.warn_of_other_zone_rules(record);
                 if let Some(done) = period::success_in(record, &self.own) {
                     self.warn_of_other_schedule(done);
@@ -288,8 +289,8 @@ impl<'a> PeriodCall<'a> {
         self.own.schedule.clone()
     }
 
-    /// Warns if our schedule differs from `old`. Hosts with different schedules would each run the
-    /// job in their own periods.
+    /// Warns if our schedule differs from `old`. Hosts whose schedules are far apart would each
+    /// run the job in their own periods.
     fn warn_if_changed_from(&self, old: &str) {
         let new = self.schedule_text();
         if old != new {
@@ -477,6 +478,37 @@ impl<'a> PeriodCall<'a> {
         let hint = "give all hosts the same release of the time zone database; to run this period, \
                     call again on a host that has the scheduler's rules, because a later call on \
                     this host would make it skip the next run";
+        Err(Error::new(ErrorKind::UnfitStore, message).with_hint(hint))
+    }
+
+    /// Fails if the call would repeat a success that was recorded under a different schedule
+    /// (hazard H82).
+    fn refuse_moved_schedule(&self, record: &Record) -> Result<()> {
+        let fires_at = |time: WallTime| {
+            let time = SystemTime::from(time);
+            self.schedule.period_at(time).is_ok_and(|period| period.start() == time)
+        };
+        let Some(success) = period::repeated_success(record, &self.own, fires_at) else {
+            return Ok(());
+        };
+
+        let name = &self.target.name;
+        let message = format!(
+            "{name:?} was not run for {} under the schedule {:?}, because it has already succeeded \
+             for {} under the schedule {:?}",
+            self.period,
+            self.own.schedule,
+            start_text(success.period),
+            success.schedule,
+        );
+        // Name the token, so that the command can't erase a later success if it's pasted days later.
+        let hint = format!(
+            "if you moved the job, it resumes by itself in a later period; to repeat it now, call \
+             again after `leaselock forget --expect-token {} -- '{}'`; if these are two jobs, give \
+             the second a name of its own",
+            success.done.token,
+            name.replace('\'', r"'\''"),
+        );
         Err(Error::new(ErrorKind::UnfitStore, message).with_hint(hint))
     }
 

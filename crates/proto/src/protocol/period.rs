@@ -15,6 +15,10 @@
 //! hour, if one has older time zone rules (hazard H78). The first host to arrive decides. The other
 //! treats its own period as the recorded one, and passes the recorded period to its run. This has
 //! no effect on hosts with the same rules, because no period starts inside another.
+//!
+//! A schedule that was moved to a slightly later time would repeat a job that has just succeeded
+//! (hazard H82). We can't tell that from two jobs that share a name, so the caller neither runs the
+//! job nor takes the success for its own. It fails instead: see [`repeated_success`].
 
 use std::ops::Range;
 use std::time::Duration;
@@ -99,6 +103,45 @@ pub fn success_in<'a>(record: &'a Record, period: &OwnPeriod) -> Option<&'a Once
         }
         Position::Behind | Position::Unscheduled => None,
     }
+}
+
+/// A success that a caller with a different schedule would repeat.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct RepeatedSuccess<'a> {
+    /// The period that succeeded.
+    pub period: &'a PeriodEntry,
+    /// The successful run's result.
+    pub done: &'a OnceResult,
+    /// The successful run's schedule.
+    pub schedule: &'a str,
+}
+
+/// Returns the success in `record` if `period` looks like the same firing, moved to a later time.
+/// The caller must not [`advance`] such a record (hazard H82).
+///
+/// That is the case if `period` has a different schedule, and starts at most half the shorter
+/// period after the recorded one. The exception is a schedule that also fires at the recorded
+/// start, which has only gained a firing. `fires_at(t)` must return whether the caller's schedule
+/// fires at `t`.
+pub fn repeated_success<'a>(
+    record: &'a Record,
+    period: &OwnPeriod,
+    fires_at: impl FnOnce(WallTime) -> bool,
+) -> Option<RepeatedSuccess<'a>> {
+    let recorded = record.period.as_deref()?;
+    let done = record.done.as_deref()?;
+    // The run's schedule may differ from that of the caller that started the period.
+    let schedule = done.schedule.as_deref().unwrap_or(&recorded.schedule);
+    if schedule == period.schedule || position(record, period) != Position::Behind {
+        return None;
+    }
+
+    let shorter = recorded.end.since(recorded.start).min(period.span.end.since(period.span.start));
+    let is_near = period.span.start.since(recorded.start) <= shorter / 2;
+    if !is_near || fires_at(recorded.start) {
+        return None;
+    }
+    Some(RepeatedSuccess { period: recorded, done, schedule })
 }
 
 /// Advances the record to `period`.
@@ -217,6 +260,41 @@ mod tests {
         let starts = [500, 501, 550, 551];
         assert_eq!(starts.map(starting_at).map(is_behind), [false, false, false, true]);
         assert_eq!(starts.map(of_another).map(is_behind), [false, true, true, true]);
+    }
+
+    /// Returns a period of a schedule other than that of [`nth`].
+    fn moved_to(start: i64, end: i64) -> OwnPeriod {
+        let span = WallTime::from_micros(start)..WallTime::from_micros(end);
+        OwnPeriod { span, schedule: "another".to_owned(), ..nth(0) }
+    }
+
+    #[test]
+    fn success_is_repeated_up_to_half_the_shorter_period_after_its_start() {
+        let record = done(&in_period(5), "7");
+        let repeats =
+            |(start, end)| repeated_success(&record, &moved_to(start, end), |_| false).is_some();
+
+        assert_eq!([(499, 599), (500, 600), (501, 601)].map(repeats), [false, false, true]);
+        assert_eq!([(550, 950), (551, 951)].map(repeats), [true, false]);
+        assert_eq!([(510, 530), (511, 531)].map(repeats), [true, false]);
+    }
+
+    #[test]
+    fn gained_firing_or_period_without_a_success_repeats_nothing() {
+        let moved = moved_to(510, 610);
+        let fires_at_recorded_start = |time| time == nth(5).span.start;
+
+        let record = done(&in_period(5), "7");
+        assert_eq!(repeated_success(&record, &moved, fires_at_recorded_start), None);
+        assert_eq!(repeated_success(&in_period(5), &moved, |_| false), None);
+    }
+
+    #[test]
+    fn success_is_not_repeated_by_the_schedule_of_its_own_run() {
+        let mut record = done(&in_period(5), "7");
+        record.done.as_mut().unwrap().schedule = Some("another".to_owned());
+
+        assert_eq!(repeated_success(&record, &moved_to(510, 610), |_| false), None);
     }
 
     #[test]

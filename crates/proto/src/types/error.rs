@@ -42,7 +42,8 @@ pub enum ErrorKind {
     /// The store doesn't honour conditional writes, so a lock on it could have several holders.
     ///
     /// Scheduled work also fails with this kind if the store's clock and the host's clock disagree
-    /// about the period, or if two hosts disagree because their time zone rules differ.
+    /// about the period, if two hosts disagree because their time zone rules differ, or if a
+    /// changed schedule would repeat a recent success.
     UnfitStore,
     /// The lock's record is corrupt, too large, or from a newer version.
     ///
