@@ -81,6 +81,13 @@ test("a call that is skipped for the success of another schedule says so", async
   assert.match(warnings[0], /LEASELOCK_SCHEDULE: job: not run .* another schedule, "3650d"/);
 });
 
+test("a call that would repeat the success of another schedule is refused", async (t) => {
+  const { store } = fakeStore(t);
+  await store.oncePer("job", "3650d", { timezone: "Europe/Berlin" }).run(() => {});
+
+  await assert.rejects(store.oncePer("job", "3650d", { timezone: "UTC" }).run(assert.fail), { code: "UnfitStore" });
+});
+
 test("a warning of the library's own thread arrives without a further call", async (t) => {
   let callIsWaiting;
   const replica = createServer(async (_, response) => {

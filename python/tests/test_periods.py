@@ -31,6 +31,12 @@ def test_call_that_is_skipped_for_another_schedule_says_so(store, caplog):
     eventually("the warning", lambda: 'under another schedule, "3650d"' in caplog.text)
 
 
+def test_moved_schedule_does_not_repeat_the_job(store):
+    store.once_per("job", DECADE, timezone="Europe/Berlin").run(lambda: 1)
+    with pytest.raises(leaselock.UnfitStore):
+        store.once_per("job", DECADE, timezone="UTC").run(never)
+
+
 def test_only_scheduled_work_gets_a_scheduled_run():
     def describe(guard):
         return [isinstance(guard, leaselock.ScheduledRun), isinstance(guard.period, leaselock.Period)]

@@ -3,6 +3,7 @@
 
 mod hosts;
 mod month;
+mod moved;
 mod status;
 mod year;
 mod zones;

@@ -14,7 +14,7 @@ use leaselock_test_support::world::World;
 use object_store::ObjectStoreExt;
 
 use super::hosts::{new_process, pass_until, time, time_of, world_at};
-use super::{DAY, HOUR, MINUTE, run_of};
+use super::{DAY, HOUR, MINUTE, SECOND, run_of};
 
 const OLD: &str = "2025b";
 const NEW: &str = "2026f";
@@ -261,9 +261,27 @@ struct PlainRules {
     recorded: Option<Period>,
     is_done: bool,
     missed: u32,
+    /// The schedule of the latest run.
+    last_schedule: Option<Schedule>,
 }
 
 impl PlainRules {
+    /// Whether the call must be refused, because its schedule has moved a firing that succeeded.
+    fn refuses(&self, schedule: &Schedule, now: Timestamp) -> bool {
+        let Some(recorded) = &self.recorded else { return false };
+        let own = period_at(schedule, now);
+        let Ok(moved_by) = own.start().duration_since(recorded.start()) else { return false };
+        let own_length = own.end().duration_since(own.start()).expect("ends after its start");
+        let firings_since = schedule.periods_between(recorded.start(), own.start());
+        let firings_after = schedule.periods_between(recorded.start() + SECOND, own.start());
+
+        self.is_done
+            && self.last_schedule.as_ref() != Some(schedule)
+            && is_in_first_half(own.start(), recorded)
+            && moved_by <= own_length / 2
+            && firings_since == firings_after
+    }
+
     fn call(&mut self, schedule: &Schedule, now: Timestamp, succeeds: bool) -> Option<Told> {
         let own = period_at(schedule, now);
         if let Some(recorded) = &self.recorded
@@ -280,6 +298,7 @@ impl PlainRules {
             return None;
         }
         self.is_done = succeeds;
+        self.last_schedule = Some(schedule.clone());
         Some(Told { period: own, missed: self.missed })
     }
 }
@@ -339,6 +358,13 @@ async fn nothing_changes_for_equal_rules_or_different_schedules() {
                 seen.insert("a start in the first half of another schedule's period");
             }
 
+            if plain.refuses(host, now) {
+                let error =
+                    job(&world, host).await.start().await.expect_err("would repeat the job");
+                assert_eq!(error.kind(), ErrorKind::UnfitStore, "seed {seed}: {host} at {now}");
+                seen.insert("a moved firing");
+                continue;
+            }
             let expected = plain.call(host, now, succeeds);
             assert_eq!(
                 call(&world, host, succeeds).await,
@@ -347,7 +373,7 @@ async fn nothing_changes_for_equal_rules_or_different_schedules() {
             );
         }
     }
-    assert_eq!(seen.len(), 2, "{seen:?}");
+    assert_eq!(seen.len(), 3, "{seen:?}");
 }
 
 fn is_in_first_half(time: SystemTime, period: &Period) -> bool {

@@ -73,6 +73,28 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "moved-schedule-runs-again",
+        mistake: "a job whose schedule was moved by an hour runs a second time",
+        caught_by: Rust(
+            "it",
+            "primitives::periods::moved::moved_job_is_refused_without_a_write_until_its_next_period",
+        ),
+        edits: &[replace("crates/proto/src/protocol/period.rs", "if «!is_near» ||", "true")],
+    },
+    Mutant {
+        name: "gained-firing-is-refused",
+        mistake: "a schedule that has only gained a firing counts as moved",
+        caught_by: Rust(
+            "it",
+            "primitives::periods::moved::only_a_firing_that_moved_a_little_later_is_refused",
+        ),
+        edits: &[replace(
+            "crates/proto/src/protocol/period.rs",
+            "fires_at(recorded.start)",
+            "false",
+        )],
+    },
+    Mutant {
         name: "retry-gets-own-period",
         mistake: "a retry on a host with other rules for the zone does the work of the day before",
         caught_by: Rust(
