@@ -30,9 +30,9 @@ pub(crate) struct BreakArgs {
     /// to a minute. Live jobs rejoin the queue.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Free the lock now (only for a dead holder)
+    /// Free the lock now (only for a dead holder or a pause)
     ///
-    /// If the holder is still alive, it keeps running and overlaps with the next holder.
+    /// If the holder is still working, it keeps running and overlaps with the next holder.
     #[arg(long)]
     pub(crate) now: bool,
     /// Record why in the history

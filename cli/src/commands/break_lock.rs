@@ -8,7 +8,9 @@
 //! `--expect-token`, or the one that the user saw and confirmed. If the lock has changed hands in
 //! the meantime, the new holder isn't affected.
 
-use leaselock::inspect::{HolderInfo, Kind, LockInfo, LockState};
+use std::time::Duration;
+
+use leaselock::inspect::{Kind, LockInfo, LockState};
 use leaselock::{Break, BreakOutcome, ErrorKind, FencingToken, Store};
 
 use crate::args::{BreakArgs, GlobalArgs};
@@ -19,10 +21,6 @@ use crate::output::exit::{self, CliError};
 use crate::output::format;
 use crate::output::question;
 use crate::output::stdout;
-
-/// The warning for a holder that doesn't renew, and so never learns of the break.
-const WITHOUT_RENEWALS: &str = "Nothing renews this lock, so a break frees it immediately. Its owner may keep \
-     working: ask them to stop.";
 
 /// Breaks a lock, or a key's current run, and prints the outcome.
 ///
@@ -79,8 +77,10 @@ async fn break_record(
     };
 
     if !global.quiet {
-        let state = describe_current_state(store, args).await;
-        stdout::print(&describe_outcome(&args.lock, &outcome, holders_before, &state))?;
+        // Read the lock again, because it isn't necessarily free: it may have other holders, or
+        // have gone to the next waiter in the queue.
+        let after = store.lock(&args.lock).try_inspect().await.ok();
+        stdout::print(&describe_outcome(&args.lock, &outcome, holders_before, after.as_ref()))?;
     }
     Ok(0)
 }
@@ -134,48 +134,49 @@ async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>
     // A long queue or history can scroll the holder off the screen, so name it again in the prompt.
     let action = if holder.is_run { "Stop the run" } else { "Break the lock" };
     let owner = format::owner(&holder.owner);
-    let question = format!("{}\n{action} of {owner}?", consequence(holder, args));
+    let question = format!("{}\n{action} of {owner}?", consequence(args));
     let is_confirmed = question::ask(&show::lines(&info), &question)?;
     Ok(is_confirmed.then_some(holder.token))
 }
 
-/// Describes how the break will affect `holder`'s work, so that the user can decide whether to
+/// Describes how the break will affect the holder's work, so that the user can decide whether to
 /// confirm.
-///
-/// An entry that nothing renews, as after `leaselock acquire`, is removed immediately even without
-/// `--now`, so that case is checked first.
-fn consequence(holder: &HolderInfo, args: &BreakArgs) -> &'static str {
-    if !holder.renewing {
-        WITHOUT_RENEWALS
-    } else if args.now {
+fn consequence(args: &BreakArgs) -> &'static str {
+    if args.now {
         "A live holder stops at its next renewal, and overlaps with the next holder until then."
     } else {
         "The holder stops at its next renewal. The next one waits for that, or for the lease to expire."
     }
 }
 
-/// Describes the lock's state after the break. This takes another read, because the lock isn't
-/// necessarily free: it may have other holders, or have gone to the next waiter in the queue.
-async fn describe_current_state(store: &Store, args: &BreakArgs) -> String {
-    match store.lock(&args.lock).try_inspect().await {
-        Ok(info) if info.state == LockState::Held => format::lock_summary(&info),
+/// Describes the lock's state after the break. `after` is `None` if it couldn't be read.
+fn describe_state(after: Option<&LockInfo>) -> String {
+    match after {
+        Some(info) if info.state == LockState::Held => format::lock_summary(info),
         // The remaining arms treat an expired holder as gone, since anyone may take over.
-        Ok(info) if info.kind == Some(Kind::Once) && info.done.is_none() => {
+        Some(info) if info.kind == Some(Kind::Once) && info.done.is_none() => {
             "the key may be run again".to_owned()
         }
-        Ok(_) => "the lock is free".to_owned(),
-        Err(_) => "the lock's current state could not be read".to_owned(),
+        Some(_) => "the lock is free".to_owned(),
+        None => "the lock's current state could not be read".to_owned(),
     }
 }
 
-/// Describes what the break did. `state` comes from [`describe_current_state`]. `holders_before` is
-/// 0 if the holders weren't counted.
+/// Estimates when the last broken lease in `info` expires. It can no longer be renewed, so this may
+/// be hours less than its TTL.
+fn time_until_free(info: &LockInfo) -> Option<Duration> {
+    info.holders.iter().filter(|holder| holder.broken).map(format::time_left).max()
+}
+
+/// Describes what the break did. `holders_before` is 0 if the holders weren't counted.
 fn describe_outcome(
     name: &str,
     outcome: &BreakOutcome,
     holders_before: usize,
-    state: &str,
+    after: Option<&LockInfo>,
 ) -> String {
+    let state = describe_state(after);
+
     // If there was no holder, `--force` either replaced an unreadable record or emptied the queue.
     let Some(holder) = &outcome.holder else {
         return if outcome.repaired {
@@ -194,16 +195,14 @@ fn describe_outcome(
     let repaired =
         if outcome.repaired { ", and the unreadable record of a ticket was replaced" } else { "" };
 
+    // The entry is already gone only with `--now`, or if its lease was over.
+    let Some(ttl) = outcome.pending else {
+        return format!("{who} lost the lock{others}{repaired}; {state}");
+    };
     // A pending break leaves the entry in the record, so `state` would only repeat this holder.
-    // Otherwise the entry is already gone. A holder that renews is removed only with `--now` or if
-    // its lease was over. One that doesn't renew is removed even without `--now`, so warn the user
-    // that its work may continue.
-    match outcome.pending.map(format::duration) {
-        Some(ttl) => format!(
-            "{who}{others} must stop{repaired}; the lock stays busy until then, for about {ttl} \
-             at most\nIf the holder is dead, --now frees the lock immediately."
-        ),
-        None if holder.renewing => format!("{who} lost the lock{others}{repaired}; {state}"),
-        None => format!("{who} lost the lock{repaired}; {state}\n{WITHOUT_RENEWALS}"),
-    }
+    let left = format::duration(after.and_then(time_until_free).unwrap_or(ttl));
+    format!(
+        "{who}{others} must stop{repaired}; the lock stays busy until then, for about {left} at \
+         most\nIf the holder is dead, --now frees the lock immediately."
+    )
 }

@@ -140,7 +140,7 @@ fn handle_file_is_private() {
 fn lost_lock_is_120_for_renew_and_121_for_release() {
     let sandbox = Sandbox::new();
     acquire_into(&sandbox, "lease.json");
-    assert_code(&sandbox.output(&["break", "a", "--force", "--reason", "stuck"]), 0);
+    assert_code(&sandbox.output(&["break", "a", "--force", "--now", "--reason", "stuck"]), 0);
     let renewed = sandbox.output(&["renew", "--handle", "lease.json"]);
     assert_code(&renewed, 120);
     assert!(stderr(&renewed).contains("broken by"), "{}", stderr(&renewed));
@@ -151,6 +151,41 @@ fn lost_lock_is_120_for_renew_and_121_for_release() {
     assert!(stderr(&released).contains("stuck"), "{}", stderr(&released));
     assert!(!sandbox.file("lease.json").exists(), "the handle is useless now");
     assert_eq!(sandbox.show("a")["holders"][0]["id"], other.as_str(), "the other lease remains");
+}
+
+#[test]
+fn broken_lease_keeps_the_lock_busy_until_it_is_released_or_broken_with_now() {
+    for is_released in [true, false] {
+        let sandbox = Sandbox::new();
+        let token = acquire_into(&sandbox, "lease.json")["token"].to_string();
+        let break_it = ["break", "a", "--expect-token", &token];
+        let next_job = ["run", "--no-wait", "a", "--", "true"];
+
+        let broken = sandbox.output(&break_it);
+
+        assert_code(&broken, 0);
+        assert_code(&sandbox.output(&next_job), 75);
+        assert!(stdout(&broken).contains("--now"), "{}", stdout(&broken));
+        assert_code(&sandbox.output(&["renew", "--handle", "lease.json"]), 120);
+        assert_code(&sandbox.output(&next_job), 75);
+
+        if is_released {
+            assert_code(&sandbox.output(&["release", "--handle", "lease.json"]), 121);
+        } else {
+            assert_code(&sandbox.output(&[&break_it[..], &["--now"]].concat()), 0);
+        }
+        assert_code(&sandbox.output(&next_job), 0);
+    }
+}
+
+#[test]
+fn break_tells_the_time_left_and_not_the_ttl() {
+    let sandbox = Sandbox::new();
+    assert_code(&sandbox.output(&["acquire", "--ttl", "8h", "a"]), 0);
+
+    let said = stdout(&sandbox.output(&["break", "a", "--force"]));
+
+    assert!(said.contains("about 7h 5"), "{said}");
 }
 
 #[test]

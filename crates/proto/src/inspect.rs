@@ -194,8 +194,6 @@ pub struct HolderInfo {
     #[serde(serialize_with = "rfc3339_or_null")]
     pub expires_at: SystemTime,
     /// Whether the lease is renewed automatically or has been renewed manually.
-    ///
-    /// If this is `false`, breaking the lease ends it immediately.
     pub renewing: bool,
     /// Whether an operator has broken the lease. The holder stays in the record until it releases
     /// the lease or the lease expires.

@@ -304,14 +304,14 @@ impl<'a> BreakOperation<'a> {
         progress.repaired |= tickets.values().any(|outcome| *outcome == TicketOutcome::Repaired);
 
         // Normally an entry stays in the record so that its holder can notice the break and stop.
-        // There's no point in waiting if the lease has expired, the holder doesn't renew, or its
-        // ticket has ended.
+        // That includes a holder that never renews, which may work until its deadline (hazard H47).
+        // There's no point in waiting if the lease has expired or its ticket has ended.
         let remove_all = *is_immediate || self.has_expired(snapshot.clone()).await;
         let remove_at_once = |entry: &HolderEntry| {
             let outcome = entry.ticket.as_ref().and_then(|ticket| tickets.get(ticket));
             let is_ticket_over =
                 matches!(outcome, Some(TicketOutcome::Ended | TicketOutcome::Repaired));
-            remove_all || !entry.is_renewed() || is_ticket_over
+            remove_all || is_ticket_over
         };
         Ok(break_lease(current, &breaks, remove_at_once, self.store.clock.now().wall))
     }

@@ -18,7 +18,6 @@ use crate::inspect::this_process;
 ///
 /// In these cases the lock is freed immediately, and **its holder may keep working**:
 /// - The request uses [`now`](Self::now).
-/// - The lease has no automatic renewal and was never renewed.
 /// - The break replaces a corrupt record.
 #[derive(Clone, Debug)]
 #[must_use = "`break_lease` carries out the request"]

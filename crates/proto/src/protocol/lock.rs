@@ -186,8 +186,8 @@ pub fn activate_grant(
         // An entry that stays under its ticket has no further renewals to announce.
         let next_in = if entry.ticket.is_none() { params.renews_in } else { None };
         entry.renew(now, next_in);
-        // A holder with no ticket and no planned renewal would never notice a break. Exclude this
-        // renewal from `is_renewed`, or a break would wait for such a holder.
+        // Exclude this renewal from `is_renewed`, or a holder with no ticket and no planned renewal
+        // would be shown as renewing just because it had to queue.
         if entry.ticket.is_none() && next_in.is_none() {
             entry.first_renewals = Some(entry.renewals);
         }

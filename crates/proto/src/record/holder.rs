@@ -173,8 +173,8 @@ impl HolderEntry {
 
     /// Whether the holder can be expected to renew this entry or its ticket again.
     ///
-    /// This is true if the holder has a ticket, has announced a renewal, or has renewed before. No
-    /// other holder would notice a break, so only these are worth waiting for.
+    /// This is true if the holder has a ticket, has announced a renewal, or has renewed before. It's
+    /// only for display, and never decides when a lease ends.
     pub fn is_renewed(&self) -> bool {
         let has_renewed = self.renewals != self.first_renewals.unwrap_or(0);
         self.ticket.is_some() || self.renews_at.is_some() || has_renewed

@@ -32,10 +32,11 @@ impl Checker {
                 return self.violate(now, promise, || format!("{name}: {fault}"));
             }
         };
-        if let Some((before, _)) = self.batch.records.get(name) {
+        if writer.may_free()
+            && let Some((before, _)) = self.batch.records.get(name)
+        {
             let left = before.holders.iter().filter(|entry| record.entry(entry.id).is_none());
-            let freed = left.filter(|entry| writer.may_free(entry));
-            self.batch.freed.extend(freed.map(|entry| entry.id));
+            self.batch.freed.extend(left.map(|entry| entry.id));
         }
 
         if name == BATCH_RECORD {

@@ -131,11 +131,11 @@ impl Checker {
                 Some(EndReason::Abandoned) => own || is_deleted,
                 Some(EndReason::Expired) => over,
                 Some(EndReason::Broken) => {
-                    self.tickets.is_marked(lease.id) && (own || over || writer.may_free(lease))
+                    self.tickets.is_marked(lease.id) && (own || over || writer.may_free())
                 }
                 Some(_) => false,
                 // More holders left in one write than the history can list.
-                None => own || over || writer.may_free(lease),
+                None => own || over || writer.may_free(),
             };
             if !fine {
                 let text = format!("{} by p{}: {ended:?}", lease.owner.label, writer.process);

@@ -235,7 +235,7 @@ impl Checker {
                 } else {
                     self.end_of(lease, call(&lease.id), writer)
                 };
-                (lease.id, end, writer.may_free(lease))
+                (lease.id, end, writer.may_free())
             })
             .collect();
         for (id, proven, is_freed) in left {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use leaselock::inspect::Owner;
 use leaselock::{ErrorKind, HolderId, LeaseStatus, LeaseWatch};
-use proto::record::{self, HolderEntry};
+use proto::record;
 
 use super::keys::WorkCall;
 use crate::clock::Time;
@@ -168,15 +168,11 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Whether this writer may remove `lease` while its holder still trusts it.
+    /// Whether this writer may remove a lease while its holder still trusts it.
     ///
-    /// Guarantee 1 in `docs/concepts/guarantees.md` makes an exception for a break that frees the
-    /// lock immediately, such as one with `--now`, or one of a lease that nothing renews.
-    pub(crate) fn may_free(self, lease: &HolderEntry) -> bool {
-        // Don't count the write by which a waiter leaves its ticket: it comes before the hold.
-        let has_renewed = lease.renewals > lease.first_renewals.unwrap_or(0);
-        let is_renewed = lease.ticket.is_some() || lease.renews_at.is_some() || has_renewed;
-        self.operator && (breaks_now(self.process) || !is_renewed)
+    /// Guarantee 1 in `docs/concepts/guarantees.md` makes an exception for a break with `--now`.
+    pub(crate) fn may_free(self) -> bool {
+        self.operator && breaks_now(self.process)
     }
 }
 
