@@ -166,16 +166,16 @@ def test_name_with_encoded_characters_is_one_lock(world, monkeypatch, has_rule):
     assert lease.is_held()
 
 
-@with_and_without_the_rule
-def test_break_before_the_first_renewal_waits_for_the_holder(world, monkeypatch, has_rule):
-    if not has_rule:
+@pytest.mark.parametrize("plans_renewal", [True, False])
+def test_break_before_the_first_renewal_waits_for_the_holder(world, monkeypatch, plans_renewal):
+    if not plans_renewal:
         times = minimal_client.times_of_renewal
         monkeypatch.setattr(minimal_client, "times_of_renewal", lambda ttl: {**times(ttl), "renews_at": None})
     lease = world.client().try_acquire("x", TTL)
 
     assert world.run("break", "x", "--force", "--reason", "it hangs")[0] == 0
 
-    assert world.is_busy_for_the_command("x") == has_rule
+    assert world.is_busy_for_the_command("x")
     assert lease.is_held()
     with pytest.raises(Lost):
         lease.renew()

@@ -178,15 +178,6 @@ fn waiting_command_starts_only_after_the_broken_one_has_ended() {
 }
 
 #[test]
-fn break_says_that_a_lock_without_renewals_is_free_at_once() {
-    let sandbox = Sandbox::new();
-    assert_code(&sandbox.output(&["acquire", "--ttl", "8h", "a"]), 0);
-    let said = stdout(&sandbox.output(&["break", "a", "--force"]));
-    assert!(said.contains("Nothing renews this lock, so a break frees it immediately"), "{said}");
-    assert_eq!(sandbox.state("a"), "free");
-}
-
-#[test]
 fn broken_lease_only_warns_with_warn() {
     let sandbox = Sandbox::new();
     let script = heart();

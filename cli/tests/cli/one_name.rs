@@ -69,7 +69,7 @@ fn pause_hides_no_failure_and_its_break_erases_no_success() {
     assert_code(&sandbox.output(&scheduled(&[], "true")), 0);
     assert_code(&sandbox.output(&["acquire", "--ttl", "8h", "--handle", "second", "etl"]), 0);
     assert_code(&sandbox.output(&scheduled(&["--no-wait"], "false")), 0);
-    assert_code(&sandbox.output(&["break", "--force", "etl"]), 0);
+    assert_code(&sandbox.output(&["break", "--force", "--now", "etl"]), 0);
 
     assert_eq!(sandbox.state("etl"), "done");
 }

@@ -106,7 +106,7 @@ fn locks_match_the_document() {
     assert_code(&sandbox.output(&["acquire", "--ttl", "1m", "--note", "held", "a"]), 0);
     let held = schema.prints("lock", &sandbox, &["show", "--json", "a"]);
     assert_eq!(held["history"].as_array().map(Vec::len), Some(2));
-    assert_code(&sandbox.output(&["break", "--force", "--reason", "test", "a"]), 0);
+    assert_code(&sandbox.output(&["break", "--force", "--now", "--reason", "test", "a"]), 0);
     schema.prints("history", &sandbox, &["history", "--json", "a"]);
     let once = ["run", "--once", "--retention", "1h", "k", "--", "true"];
     assert_code(&sandbox.output(&once), 0);

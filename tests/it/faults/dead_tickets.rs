@@ -476,7 +476,7 @@ async fn break_of_the_largest_crowd_fits_into_one_ticket() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lease_that_nobody_renews_is_broken_at_once_although_it_has_waited() {
+async fn break_waits_for_a_lease_from_the_queue_whether_or_not_it_is_renewing() {
     for has_renewed in [false, true] {
         let world = World::new().with_round_trip(ROUND_TRIP);
         let first = hold(&world, world.process().await.lock("x")).await;
@@ -493,7 +493,8 @@ async fn lease_that_nobody_renews_is_broken_at_once_although_it_has_waited() {
         let outcome =
             world.clock.within(SECOND, lock.break_lease(Break::force())).await.expect("breaks");
 
-        assert_eq!(outcome.pending.is_some(), has_renewed);
+        assert_eq!(outcome.pending, Some(HOUR));
+        assert_eq!(outcome.holder.expect("was held").renewing, has_renewed);
     }
 }
 

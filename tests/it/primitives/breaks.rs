@@ -154,6 +154,29 @@ async fn holder_that_never_stops_keeps_the_lock_until_its_time_is_over() {
     }
 }
 
+/// Hazard H47.
+#[tokio::test]
+async fn lease_that_nothing_renews_keeps_the_lock_until_its_time_is_over() {
+    for is_detached in [false, true] {
+        let world = new_world();
+        let lock = world.process().await.lock("x").auto_renew(false);
+        let mut guard = Some(lock.acquire().await.expect("is free"));
+        if is_detached {
+            guard.take().expect("is held").detach().await.expect("detaches");
+        }
+        let next = tokio::spawn(hold(world.process().await, Kind::Plain));
+        run_ready_tasks().await;
+
+        assert_eq!(break_first(&world).await.pending, Some(TTL));
+
+        world.clock.pass(TTL).await;
+        assert!(!next.is_finished());
+        world.clock.pass(TTL).await;
+        assert!(next.is_finished());
+        assert_ended_as_broken(&world).await;
+    }
+}
+
 #[tokio::test]
 async fn shutdown_releases_a_broken_lock() {
     for kind in KINDS {
@@ -240,18 +263,18 @@ async fn quorum_keeps_its_broken_members_until_the_holder_has_stopped() {
 }
 
 #[tokio::test]
-async fn detached_lease_is_free_at_once_unless_something_renews_it() {
-    for pending in [None, Some(TTL)] {
+async fn broken_detached_lease_stays_until_it_is_released() {
+    for has_renewed in [false, true] {
         let world = new_world();
         let lock = world.process().await.lock("x").auto_renew(false);
         let guard = lock.acquire().await.expect("is free");
-        if pending.is_some() {
+        if has_renewed {
             guard.renew().await.expect("renews");
         }
         let holder = guard.detach().await.expect("detaches").holder;
-        assert_eq!(break_first(&world).await.pending, pending);
+        assert_eq!(break_first(&world).await.pending, Some(TTL));
         assert_eq!(lock.resume(holder).await.expect_err("is broken").kind(), ErrorKind::Lost);
-        assert_eq!(inspect(&world).await.holders.is_empty(), pending.is_none());
+        assert_eq!(inspect(&world).await.holders.len(), 1);
         assert_eq!(
             lock.release_detached(holder).await.expect_err("is broken").kind(),
             ErrorKind::Lost

@@ -54,6 +54,19 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "break-frees-unrenewed-lease",
+        mistake: "a plain break frees a lock at once if its holder has never renewed",
+        caught_by: Rust(
+            "it",
+            "primitives::breaks::lease_that_nothing_renews_keeps_the_lock_until_its_time_is_over",
+        ),
+        edits: &[replace(
+            "src/admin/break_lease/operation.rs",
+            "«remove_all» || is_ticket_over",
+            "remove_all || !entry.is_renewed()",
+        )],
+    },
+    Mutant {
         name: "ticket-loss-unreported",
         mistake: "a guard does not report the loss of its ticket",
         caught_by: Rust(
