@@ -250,7 +250,8 @@ impl Store {
     ///   was waiting, and no success is known for it. If the holder appears to have crashed, the
     ///   call first waits for its lease to expire, and frees the key for the next call.
     /// - [`UnfitStore`](crate::ErrorKind::UnfitStore): the host's and the store's clocks are in
-    ///   different periods, and are more than 5 minutes or half a period apart.
+    ///   different periods, and are more than 5 minutes or half a period apart. Or the schedule
+    ///   has changed, and the call would repeat a success from at most half a period earlier.
     /// - [`WrongKind`](crate::ErrorKind::WrongKind): the key already has a result from unscheduled
     ///   work.
     /// - [`UnreadableRecord`](crate::ErrorKind::UnreadableRecord): the record's period is in the

@@ -161,8 +161,9 @@ class UnfitStore(LeaselockError):
     - From `Store.prune`, it means only that the store can't delete safely.
       Locks may still work.
     - From `Store.once_per`, it can also mean that the store's clock and the
-      host's clock disagree about the period, or that two hosts disagree because
-      they have different rules for the time zone.
+      host's clock disagree about the period, that two hosts disagree because
+      they have different rules for the time zone, or that a changed schedule
+      would repeat a recent success.
     """
 
 

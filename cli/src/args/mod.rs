@@ -275,9 +275,6 @@ pub(crate) enum Command {
     /// The holder notices the break at its next renewal, and stops. The lock stays busy until the
     /// holder has stopped or its lease expires, so that the next job does not overlap with it.
     ///
-    /// The exception is a lock from `acquire` that was never renewed: it is freed immediately, and
-    /// nothing stops its holder's work.
-    ///
     /// A break never erases a key's success. Use `leaselock forget` for that.
     ///
     /// In a terminal, `break` asks for confirmation. In a script, pass --expect-token or --force.
