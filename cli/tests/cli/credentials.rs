@@ -1,6 +1,8 @@
 //! Tests that bad credentials, variables and addresses fail quickly, with an error that names the
 //! cause.
 
+mod malformed;
+
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};

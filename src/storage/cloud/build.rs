@@ -3,17 +3,14 @@
 //! The three `object_store` builders have the same methods but no common trait, so the steps that
 //! call them are macros.
 
-use std::cmp::Reverse;
-use std::error::Error as StdError;
 use std::time::Duration;
 
 use object_store::RetryConfig;
 use object_store::client::HttpClient;
-use proto::types::error::{Error, ErrorKind, Result, with_causes};
+use proto::types::error::Result;
 
+use crate::storage::cloud::credentials::diagnosis::Diagnosis;
 use crate::storage::cloud::credentials::reauthenticate::Reauthenticating;
-use crate::storage::cloud::credentials::without_quoted_input;
-use crate::storage::cloud::http::clients::NO_ROOTS;
 use crate::storage::cloud::settings::Settings;
 use crate::storage::transport::hints;
 
@@ -55,7 +52,7 @@ pub(crate) use configured_builder;
 /// `$help` is the hint shown when no credentials are found. It lists the cloud's environment
 /// variables, which are irrelevant with a callback, so a callback gets a different hint.
 macro_rules! build_store {
-    ($builder:expr, $options:expr, $source:expr, $connector:expr, $help:expr) => {{
+    ($builder:expr, $options:expr, $source:expr, $connector:expr, $help:expr, $diagnosis:expr) => {{
         use std::sync::Arc;
 
         use $crate::storage::cloud::build::{BuiltStore, OWN_CREDENTIAL_HELP};
@@ -75,7 +72,8 @@ macro_rules! build_store {
                 // its requests are never mistaken for the store's.
                 let builder = $builder.clone().with_http_connector($connector.clone());
                 let make = move || Ok(builder.clone().build()?.credentials().clone());
-                ProviderSource::built_in(make).map(|source| Box::new(source) as _)
+                ProviderSource::built_in(make, $diagnosis.clone())
+                    .map(|source| Box::new(source) as _)
             }
         };
 
@@ -102,34 +100,11 @@ pub(crate) use build_store;
 /// Fails if the builder failed, or if the store it built wouldn't be able to send any requests.
 pub(super) fn finish<C, K>(
     built: object_store::Result<BuiltStore<C>>,
-    credential_help: &str,
+    diagnosis: &Diagnosis,
     settings: &Settings<K>,
 ) -> Result<BuiltStore<C>> {
     reject_plain_http(settings)?;
-
-    built.map_err(|error| {
-        if with_causes(&error).contains(NO_ROOTS) {
-            let hint =
-                "install the package ca-certificates, or set SSL_CERT_FILE to a file of root \
-                 certificates";
-            return Error::new(ErrorKind::InvalidUrl, NO_ROOTS).with_hint(hint);
-        }
-
-        let fault = without_values(&error, settings);
-        // This only affects the hint. "Config error" means that a value can't be parsed, and "HTTP
-        // client error" that no client can be built from the options. Most other `object_store`
-        // errors here are about a missing account or a malformed key.
-        let is_about_an_option =
-            fault.contains("Config error") || fault.contains("HTTP client error");
-        let hint = if is_about_an_option {
-            "check the options in the URL and the provider's environment variables"
-        } else {
-            credential_help
-        };
-        Error::new(ErrorKind::InvalidUrl, "the store's URL or options are incomplete or wrong")
-            .with_hint(hint)
-            .caused_by(fault)
-    })
+    built.map_err(|error| diagnosis.explain(&error))
 }
 
 /// Rejects a plain HTTP endpoint unless the settings allow it. The builders would accept it, but
@@ -158,24 +133,6 @@ fn reject_plain_http<K>(settings: &Settings<K>) -> Result<()> {
         // The endpoint is HTTPS or unset.
         _ => Ok(()),
     }
-}
-
-/// Formats a builder's `error` with the values of all settings redacted. `object_store` quotes a
-/// secret key that it can't parse, and the message may end up in a log.
-fn without_values<K>(error: &(dyn StdError + 'static), settings: &Settings<K>) -> String {
-    // Skip very short values such as `1` or `yes`. They aren't secrets, and would match inside
-    // ordinary words and garble the message. The exact limit is a judgment call.
-    let values = settings.iter().map(|setting| setting.value.as_str());
-    let mut values: Vec<_> = values.filter(|value| value.len() > 3).collect();
-    // Replace longer values first. If one value contains another, replacing the shorter one first
-    // would leave the rest of the longer one visible.
-    values.sort_by_key(|value| Reverse(value.len()));
-
-    let mut text = without_quoted_input(&with_causes(error));
-    for value in values {
-        text = text.replace(value, "…");
-    }
-    text
 }
 
 /// Disables `object_store`'s retries. We do our own, and read the object back between attempts.

@@ -8,7 +8,7 @@
 //! Values are often pasted by hand or extracted from files by scripts. We therefore trim
 //! whitespace, and reject a malformed value with an error that names the setting. Otherwise the
 //! user would only see "access denied" from the store. Errors never include the value, which may be
-//! a secret. The one exception is the absolute path of an unreadable key file.
+//! a secret. The one exception is the path of a key file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -66,6 +66,20 @@ pub(super) struct Setting<K> {
     pub(super) name: String,
     pub(super) key: K,
     pub(super) value: String,
+    /// Where it was set, as in "the environment variable AWS_REGION".
+    origin: String,
+}
+
+impl<K> Setting<K> {
+    /// Says where the setting was set, for an error about its contents. Includes the path of a key
+    /// file: we've opened that file, so its path isn't a misplaced key.
+    pub(super) fn shown_origin(&self) -> String {
+        if FILES.contains(&self.name.as_str()) {
+            format!("the file {} from {}", self.value, self.origin)
+        } else {
+            self.origin.clone()
+        }
+    }
 }
 
 /// The precedence of a derived setting that is added by [`Settings::imply`].
@@ -141,7 +155,7 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
             let value = clean_value(&origin, key.as_ref(), &value.to_string_lossy())?;
             // An empty variable must not override another variable for the same setting.
             if !value.is_empty() {
-                self.insert(key, value);
+                self.insert(key, value, origin);
             }
         }
         Ok(())
@@ -169,7 +183,8 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
             if WITHOUT_EFFECT.contains(&name) {
                 continue;
             }
-            let value = clean_value(&format!("the store option {option}"), name, value)?;
+            let origin = format!("the store option {option}");
+            let value = clean_value(&origin, name, value)?;
 
             // Aliases that select the server must agree. If we silently picked one, a process that
             // was given only the other would use different records. For all other settings, the
@@ -184,7 +199,7 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
             }
 
             self.option_names.insert(name.to_owned());
-            self.insert(key, value);
+            self.insert(key, value, origin);
         }
         Ok(())
     }
@@ -206,7 +221,7 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
             return Ok(());
         }
         let key = name.parse().map_err(|_| unknown_option(name, value, None))?;
-        self.insert(key, clean_value(origin, name, value)?);
+        self.insert(key, clean_value(origin, name, value)?, origin.to_owned());
         if rank == Rank::Option {
             self.option_names.insert(name.to_owned());
         }
@@ -215,9 +230,9 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
 
     /// Stores `value` under the canonical name (`key.as_ref()`), replacing any value that was set
     /// under an alias of the same setting.
-    fn insert(&mut self, key: K, value: String) {
+    fn insert(&mut self, key: K, value: String, origin: String) {
         let name = key.as_ref().to_owned();
-        self.by_name.insert(name.clone(), Setting { name, key, value });
+        self.by_name.insert(name.clone(), Setting { name, key, value, origin });
     }
 }
 

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use object_store::aws::{AmazonS3ConfigKey, AwsCredential};
+use proto::types::error::with_causes;
 use reqsign_aws_v4 as aws;
 use reqsign_core::{Context, Error, FileRead, HttpSend, ProvideCredential, Result, StaticEnv};
 use serde::Deserialize;
@@ -32,12 +33,12 @@ use crate::runtime::variables::Variables;
 use crate::storage::cloud::aws::profile::{self, File, Profile, ProfileChoice, ProfileId};
 use crate::storage::cloud::aws::sts::{AuthMethod, IssuedKeys, Role, TokenService};
 use crate::storage::cloud::credentials::client::{CredentialConnector, is_silence};
-use crate::storage::cloud::credentials::reqsign::{self, Http, with_context};
+use crate::storage::cloud::credentials::diagnosis::json_fault;
+use crate::storage::cloud::credentials::reqsign::{self, Http};
+use crate::storage::cloud::credentials::reqsign_errors::{explain, own_error};
 use crate::storage::cloud::credentials::{Fetched, RESTART_ADVICE, Source};
-use crate::storage::cloud::http::quoted_secrets;
 use crate::storage::cloud::settings::Settings;
 use crate::storage::config::credentials::RefreshReason;
-use crate::storage::config::redact::may_be_key;
 
 /// The hint shown when no credentials are found.
 pub(super) const CREDENTIAL_HELP: &str = "set AWS_ACCESS_KEY_ID and \
@@ -50,6 +51,7 @@ const WEB_IDENTITY_VARIABLES: [&str; 3] =
 /// How long to wait for an IMDSv2 token if falling back to IMDSv1 is allowed. Matches boto3.
 const OPTIONAL_TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 
+const METADATA_SERVICE: &str = "the EC2 metadata service";
 const HOP_LIMIT: &str = "the EC2 metadata service does not respond to the IMDSv2 token request. In \
      a container on EC2, raise the instance's hop limit to 2 (`aws ec2 \
      modify-instance-metadata-options --http-put-response-hop-limit 2`), or set \
@@ -132,7 +134,7 @@ pub(super) struct AwsSources {
 impl Source<AwsCredential> for AwsSources {
     async fn fetch(&self, _: RefreshReason) -> std::result::Result<Fetched<AwsCredential>, String> {
         let found = self.find().await;
-        let found = found.map_err(|error| self.choice.without_secrets(&with_context(&error)))?;
+        let found = found.map_err(|error| self.choice.without_secrets(&with_causes(&error)))?;
         let credentials = AwsCredential {
             key_id: found.access_key_id,
             secret_key: found.secret_access_key,
@@ -268,7 +270,7 @@ impl AwsSources {
                 None => Ok(None),
             },
             SourceKind::ObsoleteFile => self.refuse_obsolete_file().map(|()| None),
-            SourceKind::Container => self.ask(aws::ECSCredentialProvider::new()).await,
+            SourceKind::Container => self.of_container().await,
             SourceKind::Host => self.of_host().await,
             _ => Ok(None),
         }
@@ -355,8 +357,10 @@ impl AwsSources {
                     self.of_profile(&source).await
                 }
             }
-            (None, Some("Environment")) => self.ask(aws::EnvCredentialProvider::new()).await,
-            (None, Some("EcsContainer")) => self.ask(aws::ECSCredentialProvider::new()).await,
+            (None, Some("Environment")) => {
+                self.ask("the environment", aws::EnvCredentialProvider::new()).await
+            }
+            (None, Some("EcsContainer")) => self.of_container().await,
             (None, Some("Ec2InstanceMetadata")) => self.of_host().await,
             (None, Some(_)) => Err(fault(
                 profile,
@@ -403,7 +407,9 @@ impl AwsSources {
             .with_file_read(SsoConfig::new(profile, &self.context)?);
 
         let sso = aws::SSOCredentialProvider::new().with_profile("default");
-        let found = sso.provide_credential(&context).await?;
+        let found = sso.provide_credential(&context).await;
+        let found = found
+            .map_err(|error| fault(profile, &format!("cannot use SSO: {}", explain(&error))))?;
         found.ok_or_else(|| fault(profile, "has incomplete sso_… keys"))
     }
 
@@ -432,7 +438,7 @@ impl AwsSources {
             match serde_json::from_slice::<Printed>(&output.stdout) {
                 Ok(Printed { version: 1, keys }) => return Ok(keys.into()),
                 Ok(_) => "printed a Version other than 1".to_owned(),
-                Err(error) => format!("printed no credentials: {error}"),
+                Err(error) => format!("printed no credentials: {}", json_fault(&error)),
             }
         } else {
             let complaint = String::from_utf8_lossy(&output.stderr);
@@ -445,14 +451,20 @@ impl AwsSources {
         self.token_service.as_ref().map_err(|fault| Error::config_invalid(fault.as_str()))
     }
 
+    /// Fetches the credentials of the ECS task role or the EKS Pod Identity.
+    async fn of_container(&self) -> Result<Option<aws::Credential>> {
+        let name = "the agent in AWS_CONTAINER_CREDENTIALS_RELATIVE_URI or _FULL_URI";
+        self.ask(name, aws::ECSCredentialProvider::new()).await
+    }
+
     /// Fetches the credentials of the EC2 instance profile.
     async fn of_host(&self) -> Result<Option<aws::Credential>> {
         let allowed_imdsv1 = self.allows_imdsv1.load(Ordering::Relaxed);
-        let result = self.ask(self.metadata_service()).await;
+        let result = self.ask(METADATA_SERVICE, self.metadata_service()).await;
         // We gave up on a slow token and fell back to IMDSv1, but the service requires a token.
         // Retry, and wait for the token this time.
         if allowed_imdsv1 && !self.allows_imdsv1.load(Ordering::Relaxed) {
-            return self.ask(self.metadata_service()).await;
+            return self.ask(METADATA_SERVICE, self.metadata_service()).await;
         }
         result
     }
@@ -468,20 +480,15 @@ impl AwsSources {
         service
     }
 
-    /// Fetches credentials from a `reqsign` provider. Returns `None` if it isn't configured.
+    /// Fetches credentials from a `reqsign` provider, which errors call `name`. Returns `None` if it
+    /// isn't configured.
     async fn ask(
         &self,
+        name: &str,
         source: impl ProvideCredential<Credential = aws::Credential>,
     ) -> Result<Option<aws::Credential>> {
-        source.provide_credential(&self.context).await.map_err(|error| {
-            // `reqsign` quotes response fields that it can't parse, and those may hold a secret (a
-            // token in the expiry field, for example).
-            let message = with_context(&error);
-            let is_in_key = |sign: char| sign.is_ascii_alphanumeric() || matches!(sign, '+' | '/');
-            let words = message.split(|sign| !is_in_key(sign));
-            let keys: Vec<_> = words.filter(|word| may_be_key(word)).map(str::to_owned).collect();
-            Error::unexpected(quoted_secrets::hide(&keys, &message))
-        })
+        let found = source.provide_credential(&self.context).await;
+        found.map_err(|error| Error::unexpected(format!("{name}: {}", explain(&error))))
     }
 
     fn load(&self, name: &str) -> Result<Profile> {
@@ -663,7 +670,7 @@ impl HttpSend for HopLimitAware {
 
         if !self.allows_imdsv1.load(Ordering::Relaxed) {
             return match response.await {
-                Err(error) if is_silence(&error) => Err(Error::unexpected(HOP_LIMIT)),
+                Err(error) if is_silence(&error) => Err(own_error(HOP_LIMIT.to_owned(), None)),
                 result => result,
             };
         }

@@ -38,6 +38,7 @@ use crate::storage::cloud::aws::profile::{PROFILE_OPTION, Profile, ProfileChoice
 use crate::storage::cloud::build::{build_store, configured_builder, finish};
 use crate::storage::cloud::credentials::Source;
 use crate::storage::cloud::credentials::client::CredentialConnector;
+use crate::storage::cloud::credentials::diagnosis::Diagnosis;
 use crate::storage::cloud::delete::{Amazon, deleter};
 use crate::storage::cloud::http::clients::HttpClients;
 use crate::storage::cloud::settings::{ProviderVariables, Rank, Settings, take_option};
@@ -127,9 +128,11 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     } else {
         Some(Box::new(AwsSources::new(choice, &profile, &settings, &connector, &options.clock)))
     };
-    let built = build_store!(builder.clone(), options, source, connector, CREDENTIAL_HELP);
+    let diagnosis = Diagnosis::new(&settings);
+    let built =
+        build_store!(builder.clone(), options, source, connector, CREDENTIAL_HELP, diagnosis);
     let built = built.and_then(|built| write_headers::add(built, builder, headers));
-    let built = finish(built, CREDENTIAL_HELP, &settings)?;
+    let built = finish(built, &diagnosis, &settings)?;
     let skips_signature = settings.is_on("aws_skip_signature");
     let needs_whole_folders = location::is_express(&address.bucket, &settings);
     let bucket = Arc::new(built.store.clone());

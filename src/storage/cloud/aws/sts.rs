@@ -110,7 +110,15 @@ impl TokenService {
                 keys = keys.with_session_token(token);
             }
             let signing = aws::RequestSigner::new("sts", &self.signing_region);
-            Signer::new(context.clone(), keys, signing).sign(&mut head, None).await?;
+            let signed = Signer::new(context.clone(), keys, signing).sign(&mut head, None).await;
+            // Discard the signer's error, which could quote the keys.
+            signed.map_err(|_| {
+                Error::credential_invalid(format!(
+                    "the access key ID or the session token for assuming {:?} has whitespace or an \
+                     unusual character",
+                    role.arn
+                ))
+            })?;
         }
         let response = context.http_send_as_string(http::Request::from_parts(head, body)).await?;
 

@@ -23,6 +23,7 @@ use crate::storage::cloud::azure::location::EMULATOR_ACCOUNT;
 use crate::storage::cloud::build::{build_store, configured_builder, finish};
 use crate::storage::cloud::credentials::Source;
 use crate::storage::cloud::credentials::client::CredentialConnector;
+use crate::storage::cloud::credentials::diagnosis::Diagnosis;
 use crate::storage::cloud::delete::{Azure, deleter};
 use crate::storage::cloud::http::clients::HttpClients;
 use crate::storage::cloud::settings::{ProviderVariables, Settings, take_option};
@@ -76,8 +77,9 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     if settings.get("azure_msi_endpoint").is_some() {
         connector.on_metadata_service_named();
     }
-    let built = build_store!(builder, options, source, connector, CREDENTIAL_HELP);
-    let built = finish(built, CREDENTIAL_HELP, &settings)?;
+    let diagnosis = Diagnosis::new(&settings);
+    let built = build_store!(builder, options, source, connector, CREDENTIAL_HELP, diagnosis);
+    let built = finish(built, &diagnosis, &settings)?;
 
     // The account name can only be missing if we're using the emulator.
     let account = location::account_in(url).or(settings.get("azure_storage_account_name"));

@@ -21,7 +21,7 @@ use proto::types::error::{Error, ErrorKind};
 use crate::runtime::clock::{BootTime, Clock, ClockReading, timeout};
 use crate::runtime::mutex::Mutex;
 use crate::storage::cloud::credentials::client::{CredentialConnector, Outcome};
-use crate::storage::cloud::credentials::{Expiry, Fetched, Source, without_quoted_input};
+use crate::storage::cloud::credentials::{Expiry, Fetched, Source};
 use crate::storage::config::credentials::RefreshReason;
 use crate::storage::config::redact::redact;
 
@@ -242,7 +242,7 @@ impl<C: PartialEq> Fetcher<C> {
         let outcome = self.connector.take_last_outcome();
         let reason = match result {
             Ok(Ok(fetched)) => return Ok(fetched),
-            Ok(Err(reason)) => without_quoted_input(&reason),
+            Ok(Err(reason)) => reason,
             Err(timed_out) => return Err(outage(timed_out.to_string())),
         };
         Err(match outcome {

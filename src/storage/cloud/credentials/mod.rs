@@ -16,14 +16,18 @@
 //! - [`cache`] decides when to call the source, so that requests don't wait for it unnecessarily.
 //! - [`reauthenticate`] fetches new credentials if the store rejects the current ones, and retries
 //!   the request.
+//! - [`diagnosis`] explains malformed credentials and settings without quoting them.
 
 pub(super) mod cache;
 mod callback;
 pub(super) mod client;
+pub(super) mod diagnosis;
 pub(super) mod program;
 pub(super) mod reauthenticate;
 #[cfg(any(feature = "aws-base", feature = "gcp-base"))]
 pub(super) mod reqsign;
+#[cfg(any(feature = "aws-base", feature = "gcp-base"))]
+pub(super) mod reqsign_errors;
 
 use std::sync::Arc;
 
@@ -33,6 +37,7 @@ use proto::types::error::with_causes;
 
 use crate::runtime::clock::WallTime;
 use crate::runtime::mutex::Mutex;
+use crate::storage::cloud::credentials::diagnosis::Diagnosis;
 use crate::storage::config::credentials::RefreshReason;
 
 /// The advice shown when a source that this process has used disappears.
@@ -43,7 +48,8 @@ pub(super) const RESTART_ADVICE: &str =
 /// A source of credentials of type `C`. The cache never calls it concurrently.
 #[async_trait]
 pub(super) trait Source<C>: Send + Sync {
-    /// Fetches credentials. On failure, returns a human-readable reason.
+    /// Fetches credentials. On failure, returns a human-readable reason. It must not include a
+    /// parser's error, which could quote a secret.
     async fn fetch(&self, refresh_reason: RefreshReason) -> Result<Fetched<C>, String>;
 }
 
@@ -75,6 +81,7 @@ pub(super) struct ProviderSource<C> {
     provider: Mutex<Provider<C>>,
     /// Creates a provider with an empty cache. The trait has no way to clear an existing one.
     renew: Box<dyn Fn() -> object_store::Result<Provider<C>> + Send + Sync>,
+    diagnosis: Diagnosis,
 }
 
 impl<C: 'static> ProviderSource<C> {
@@ -85,8 +92,31 @@ impl<C: 'static> ProviderSource<C> {
     /// Fails if the first call to `make` fails.
     pub(super) fn built_in(
         make: impl Fn() -> object_store::Result<Provider<C>> + Send + Sync + 'static,
+        diagnosis: Diagnosis,
     ) -> object_store::Result<Self> {
-        Ok(Self { provider: Mutex::new(make()?), renew: Box::new(make) })
+        Ok(Self { provider: Mutex::new(make()?), renew: Box::new(make), diagnosis })
+    }
+
+    /// Returns why the provider failed. As in [`Diagnosis`], its error only selects our sentence,
+    /// except for a failed request, whose response our HTTP client has already redacted.
+    fn explain(&self, error: &object_store::Error) -> String {
+        let text = match error {
+            // Leave out the "Generic … error" prefix.
+            object_store::Error::Generic { source, .. } => with_causes(&**source),
+            other => with_causes(other),
+        };
+        if text.starts_with("Error reading federated token file") {
+            let origin = self.diagnosis.origin("azure_federated_token_file");
+            format!("{origin} does not name a readable text file")
+        } else if !text.starts_with("Error performing token request") {
+            "the credential service's response has no usable token: check its address".to_owned()
+        } else if text.contains("Invalid Header Value") {
+            // All other headers come from settings, which we've already validated.
+            "the environment variable IDENTITY_HEADER has a line break or an unusual character"
+                .to_owned()
+        } else {
+            text
+        }
     }
 }
 
@@ -94,11 +124,12 @@ impl<C: 'static> ProviderSource<C> {
 impl<C: Send + Sync + 'static> Source<C> for ProviderSource<C> {
     async fn fetch(&self, refresh_reason: RefreshReason) -> Result<Fetched<C>, String> {
         if refresh_reason == RefreshReason::Refused {
-            let renewed = (self.renew)().map_err(|error| describe(&error))?;
+            let renewed =
+                (self.renew)().map_err(|error| self.diagnosis.explain(&error).to_string())?;
             *self.provider.lock() = renewed;
         }
         let provider = Arc::clone(&*self.provider.lock());
-        let credentials = provider.get_credential().await.map_err(|error| describe(&error))?;
+        let credentials = provider.get_credential().await.map_err(|error| self.explain(&error))?;
         Ok(Fetched { credentials, expiry: Expiry::Hidden })
     }
 }
@@ -110,27 +141,4 @@ pub(super) fn checked_token(token: String) -> Result<String, String> {
         return Err("the access token is empty, or has an unusual character".to_owned());
     }
     Ok(token)
-}
-
-/// Formats a provider's error without the "Generic … error" prefix that `object_store` adds.
-fn describe(error: &object_store::Error) -> String {
-    match error {
-        object_store::Error::Generic { source, .. } => with_causes(&**source),
-        other => with_causes(other),
-    }
-}
-
-/// Removes the quoted input from a JSON parser's error message.
-///
-/// The parser quotes any string that it didn't expect, and that string can contain all the secrets.
-/// For example, `aws secretsmanager get-secret-value` by default prints a stored JSON document as a
-/// single JSON string.
-pub(super) fn without_quoted_input(message: &str) -> String {
-    let Some((before, quoted)) = message.split_once(": string \"") else {
-        return message.to_owned();
-    };
-    match quoted.rsplit_once("\", expected ") {
-        Some((_input, expected)) => format!("{before}: a string, expected {expected}"),
-        None => format!("{before}: a string"),
-    }
 }

@@ -19,7 +19,8 @@ use serde::Deserialize;
 
 use crate::runtime::clock::Clock;
 use crate::storage::cloud::credentials::client::CredentialConnector;
-use crate::storage::cloud::credentials::reqsign::{self, Http, with_context};
+use crate::storage::cloud::credentials::reqsign::{self, Http};
+use crate::storage::cloud::credentials::reqsign_errors::explain;
 use crate::storage::cloud::credentials::{Expiry, Fetched, Source, checked_token};
 use crate::storage::cloud::settings::Settings;
 use crate::storage::config::credentials::RefreshReason;
@@ -70,7 +71,7 @@ impl Source<GcpCredential> for TokenExchange {
     async fn fetch(&self, _: RefreshReason) -> Result<Fetched<GcpCredential>, String> {
         let path = &self.path;
         let found = FileCredentialProvider::new(path).provide_credential(&self.context).await;
-        let found = found.map_err(|error| format!("{path}: {}", with_context(&error)))?;
+        let found = found.map_err(|error| format!("{path}: {}", explain(&error)))?;
 
         // The file is reread on every fetch, so it may have been replaced by a key file.
         let Some(token) = found.and_then(|found| found.token) else {
@@ -79,7 +80,7 @@ impl Source<GcpCredential> for TokenExchange {
             ));
         };
         Ok(Fetched {
-            credentials: Arc::new(GcpCredential { bearer: token.access_token }),
+            credentials: Arc::new(GcpCredential { bearer: checked_token(token.access_token)? }),
             expiry: reqsign::expiry(token.expires_at),
         })
     }
@@ -125,7 +126,7 @@ impl MetadataService {
             http::Request::get(url).header("Metadata-Flavor", "Google").body(Bytes::new());
         let request = request.map_err(|_| format!("{host:?} is not a metadata service address"))?;
 
-        let response = self.http.http_send(request).await.map_err(|error| with_context(&error))?;
+        let response = self.http.http_send(request).await.map_err(|error| explain(&error))?;
         if !response.status().is_success() {
             return Err(format!("the metadata service {host} says {}", response.status()));
         }

@@ -21,6 +21,7 @@ use crate::runtime::process_local::ProcessLocal;
 use crate::storage::backend::{Backend, BucketListing, OpenedStore};
 use crate::storage::cloud::build::{build_store, configured_builder, finish};
 use crate::storage::cloud::credentials::client::CredentialConnector;
+use crate::storage::cloud::credentials::diagnosis::Diagnosis;
 use crate::storage::cloud::credentials::{RESTART_ADVICE, Source};
 use crate::storage::cloud::delete::{Google, deleter};
 use crate::storage::cloud::gcp::credentials::{MetadataService, TokenExchange};
@@ -69,6 +70,7 @@ pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<Opene
     let clients = HttpClients::new(options)?;
     let connector =
         CredentialConnector::new(options.clock.clone(), clients, settings.is_on("allow_http"));
+    let mut diagnosis = Diagnosis::new(&settings);
     let mut source: Option<Box<dyn Source<GcpCredential>>> = None;
     if !EXPLICIT_CREDENTIALS.iter().any(|login| settings.contains(login)) {
         if is_emulator || settings.is_on("google_skip_signature") {
@@ -80,13 +82,14 @@ pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<Opene
             if let Some(exchange) = TokenExchange::of_file(&file, &settings, &connector) {
                 source = Some(Box::new(exchange));
             }
+            diagnosis.add_default_credentials(&file);
             builder = builder.with_application_credentials(file);
         } else {
             source = Some(Box::new(MetadataService::new(&settings, &connector, &options.clock)));
         }
     }
-    let built = build_store!(builder, options, source, connector, CREDENTIAL_HELP);
-    let built = finish(built, CREDENTIAL_HELP, &settings)?;
+    let built = build_store!(builder, options, source, connector, CREDENTIAL_HELP, diagnosis);
+    let built = finish(built, &diagnosis, &settings)?;
     let provider = Google { base_url, bucket: address.bucket.clone() };
     let bucket = Arc::new(built.store.clone());
     Ok(OpenedStore {

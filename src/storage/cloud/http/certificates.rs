@@ -116,7 +116,13 @@ pub(super) fn parse(texts: &[Vec<u8>]) -> Result<Vec<Certificate>> {
 fn read_roots(file: Option<&Path>, folder: Option<&Path>) -> Vec<Certificate> {
     let loaded = rustls_native_certs::load_certs_from_paths(file, folder);
     for error in &loaded.errors {
-        tracing::debug!(%error, "some root certificates cannot be read");
+        if matches!(error.kind, rustls_native_certs::ErrorKind::Io { .. }) {
+            tracing::debug!(%error, "some root certificates cannot be read");
+        } else {
+            // The parser's error quotes the file, which may also hold a private key.
+            let path = file.or(folder);
+            tracing::debug!(?path, "some root certificates are not valid PEM");
+        }
     }
     usable(loaded.certs)
 }

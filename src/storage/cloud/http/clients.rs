@@ -18,7 +18,7 @@ use reqwest::{Certificate, ClientBuilder, NoProxy, Proxy, redirect};
 use crate::runtime::variables::Variables;
 use crate::storage::cloud::http::certificates::{self, ROOTS_ARE_FILES, RootFiles, SystemRoots};
 use crate::storage::cloud::http::late_connections::LateConnections;
-use crate::storage::cloud::http::options::{self, is_on};
+use crate::storage::cloud::http::options::{self, InvalidOption, is_on};
 use crate::storage::cloud::http::proxy::{self, ProxyVariable};
 use crate::storage::config::options::OpenOptions;
 
@@ -130,7 +130,9 @@ impl HttpClients {
         } else {
             return Ok(builder);
         };
-        let proxy = Proxy::all(address).map_err(client_error)?;
+        // Discard the parser's error, which could quote the password.
+        let invalid = InvalidOption { key: ClientConfigKey::ProxyUrl, hint: proxy::HINT };
+        let proxy = Proxy::all(address).map_err(|_| invalid)?;
         Ok(builder.proxy(proxy.no_proxy(NoProxy::from_string(&excludes))))
     }
 

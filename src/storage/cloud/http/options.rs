@@ -3,7 +3,9 @@
 //! `object_store` only applies them to clients that it creates itself, which we can't use because
 //! they follow redirects. The proxy and root certificate options are handled in `clients.rs`.
 
+use std::fmt;
 use std::net::SocketAddr;
+use std::str::FromStr;
 use std::time::Duration;
 
 use hyper_util::client::legacy::connect::dns::GaiResolver;
@@ -22,6 +24,27 @@ const USER_AGENT: &str = concat!("leaselock/", env!("CARGO_PKG_VERSION"));
 /// The default connect timeout, which matches boto3's. It's long because connecting over a slow
 /// link takes several round trips, and each unresponsive DNS server adds five seconds.
 pub(in crate::storage::cloud) const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A client option that can't be parsed. Omits the value, which may contain a password.
+#[derive(Debug)]
+pub(in crate::storage::cloud) struct InvalidOption {
+    pub(in crate::storage::cloud) key: Key,
+    pub(in crate::storage::cloud) hint: &'static str,
+}
+
+impl fmt::Display for InvalidOption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the option {} is invalid", self.key.as_ref())
+    }
+}
+
+impl std::error::Error for InvalidOption {}
+
+impl From<InvalidOption> for Error {
+    fn from(option: InvalidOption) -> Self {
+        Self::Generic { store: "Config", source: option.into() }
+    }
+}
 
 /// Returns our default HTTP client options, which the user's settings may override.
 ///
@@ -50,7 +73,7 @@ pub(super) fn apply(mut builder: ClientBuilder, options: &ClientOptions) -> Resu
     if let Some(time) = duration(options, Key::PoolIdleTimeout)? {
         builder = builder.pool_idle_timeout(time);
     }
-    if let Some(count) = parse(options, Key::PoolMaxIdlePerHost, |text| text.parse().ok())? {
+    if let Some(count) = integer(options, Key::PoolMaxIdlePerHost)? {
         builder = builder.pool_max_idle_per_host(count);
     }
     if is_on(options, Key::RandomizeAddresses)? {
@@ -66,7 +89,7 @@ pub(super) fn apply(mut builder: ClientBuilder, options: &ClientOptions) -> Resu
     if let Some(time) = duration(options, Key::Http2KeepAliveTimeout)? {
         builder = builder.http2_keep_alive_timeout(time);
     }
-    let frame_size = parse(options, Key::Http2MaxFrameSize, |text| text.parse::<u32>().ok())?;
+    let frame_size = integer::<u32>(options, Key::Http2MaxFrameSize)?;
     builder = builder
         .http2_keep_alive_interval(duration(options, Key::Http2KeepAliveInterval)?)
         .http2_keep_alive_while_idle(is_on(options, Key::Http2KeepAliveWhileIdle)?)
@@ -91,26 +114,28 @@ pub(super) fn is_on(options: &ClientOptions, key: Key) -> Result<bool> {
         let means_off = ["0", "false", "off", "no", "n"].contains(&&*text.to_ascii_lowercase());
         if means_off { Some(false) } else { means_on(text).then_some(true) }
     };
-    Ok(parse(options, key, parse_switch)?.unwrap_or(false))
+    Ok(parse(options, key, "use true or false", parse_switch)?.unwrap_or(false))
 }
 
 fn duration(options: &ClientOptions, key: Key) -> Result<Option<Duration>> {
-    parse(options, key, |text| humantime::parse_duration(text).ok())
+    parse(options, key, "use a duration such as 30s", |text| humantime::parse_duration(text).ok())
+}
+
+fn integer<T: FromStr>(options: &ClientOptions, key: Key) -> Result<Option<T>> {
+    parse(options, key, "use a whole number", |text| text.parse().ok())
 }
 
 /// Parses an option's value, or returns `None` if it isn't set.
 fn parse<T>(
     options: &ClientOptions,
     key: Key,
+    hint: &'static str,
     parse_text: impl Fn(&str) -> Option<T>,
 ) -> Result<Option<T>> {
     let Some(text) = options.get_config_value(&key) else { return Ok(None) };
     match parse_text(&text) {
         Some(value) => Ok(Some(value)),
-        None => {
-            let message = format!("failed to parse {text:?} as the option {}", key.as_ref());
-            Err(Error::Generic { store: "Config", source: message.into() })
-        }
+        None => Err(InvalidOption { key, hint }.into()),
     }
 }
 

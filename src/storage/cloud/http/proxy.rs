@@ -13,7 +13,7 @@ use url::Url;
 
 use crate::runtime::variables::Variables;
 
-const HINT: &str = "write it as http://USER:PASSWORD@HOST:PORT, and percent-encode special \
+pub(super) const HINT: &str = "write it as http://USER:PASSWORD@HOST:PORT, and percent-encode special \
      characters in the username and password, such as %5C for a backslash; SOCKS is not supported; \
      list hosts that need no proxy in NO_PROXY";
 
