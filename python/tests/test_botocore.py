@@ -37,7 +37,7 @@ SEEDS = range(5000)
 REFUSALS = {
     "allow_http=true": "`AWS_ALLOW_HTTP=true`",
     "name different profiles": "name different profiles",
-    "Missing AccessKeyId": "without `AWS_ACCESS_KEY_ID`",
+    "but no access key ID": "without `AWS_ACCESS_KEY_ID`",
     "does not expand $NAME": "`$HOME`",
     "whose format leaselock does not read": "`~/.boto`",
     "fips in its name": "`fips-us-east-1`",

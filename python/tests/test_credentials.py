@@ -519,7 +519,7 @@ def test_login_that_is_encoded_twice_is_not_quoted(url, serve, home, export):
     (home / "printed").write_text(json.dumps(json.dumps({"SecretAccessKey": "HUSH"})))
     (home / ".aws/config").write_text("[default]\n" + PROCESS.format(home=home))
     export(GOOGLE_APPLICATION_CREDENTIALS=home / "printed")
-    with pytest.raises((leaselock.MissingCredentials, leaselock.InvalidUrl), match="a string, expected") as raised:
+    with pytest.raises((leaselock.MissingCredentials, leaselock.InvalidUrl), match="the wrong type") as raised:
         through(serve(amazon), url).lock("x").inspect()
     assert "HUSH" not in str(raised.value)
 
@@ -1291,4 +1291,4 @@ def test_malformed_connection_string_is_not_quoted(string, export):
     with pytest.raises(leaselock.InvalidUrl) as raised:
         leaselock.open("az://lake")
     assert "HUSH" not in str(raised.value)
-    assert re.search("AZURE_STORAGE_CONNECTION_STRING is invalid|Invalid Access Key", str(raised.value))
+    assert "AZURE_STORAGE_CONNECTION_STRING is invalid" in str(raised.value)
