@@ -21,6 +21,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "builder-error-passed-on",
+        mistake: "an error about a malformed key keeps the parser's text, which quotes the key",
+        caught_by: Rust("cli", "credentials::malformed::google_key_is_not_quoted"),
+        edits: &[replace(
+            "src/storage/cloud/build.rs",
+            "diagnosis.explain(&error)",
+            "diagnosis.explain(&error).caused_by(error)",
+        )],
+    },
+    Mutant {
         name: "upload-is-timed-like-a-record",
         mistake: "a large upload is begun again after the few seconds that a record may take",
         caught_by: Rust("it", "faults::slow_links::transfers_may_take_minutes"),
