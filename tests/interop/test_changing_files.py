@@ -170,6 +170,11 @@ class TestDeliveries(TwoHosts):
         self.rerun(recipe)
         expect(self.table(), {"a.csv": "rows"} if recipe == RECIPE else {}, "the table")
 
+    @recipe_and_control(r" &&\s+printf '\\0'", "")
+    def test_poll_that_finds_no_file_completes_a_scheduled_job(self, recipe):
+        job = self.first.start("leaselock", "run", "--once-per", "1h", "poll", "--", "bash", "-c", recipe)
+        expect(job.code(), 0 if recipe == RECIPE else 122, "the exit code")
+
     def test_missing_directory_is_a_failure(self):
         (self.home / "in").rmdir()
         expect(self.start(RECIPE).code(), 1, "the exit code")
@@ -177,7 +182,7 @@ class TestDeliveries(TwoHosts):
     @pytest.mark.parametrize(("fields", "expected"), [(["ETag", "LastModified"], "good"), (["ETag"], "bad")])
     def test_last_good_object_is_uploaded_again(self, fields, expected):
         """Runs the page's pipeline on a bucket listing instead of the output of `find`."""
-        recipe = changed(RECIPE, r"find in/ .* \|", r'printf "%s in/a.csv\\0" "$VERSION" |')
+        recipe = changed(RECIPE, r"find in/ .* &&", r'printf "%s in/a.csv\\0" "$VERSION" &&')
         for rows in ["good", "bad", "good"]:
             self.request("PUT", "in/a.csv", rows.encode())
             objects = ElementTree.fromstring(self.request("GET", "")).iterfind("{*}Contents")

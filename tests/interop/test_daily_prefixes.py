@@ -120,6 +120,17 @@ def test_missing_directory_is_not_taken_for_an_empty_one(inbox):
     assert inbox.rerun(code=1) == []
 
 
+def test_day_whose_files_leave_during_a_scheduled_job_does_not_fail_it(inbox):
+    inbox.deliver("2027-01-03.csv", "2027-01-04.csv")
+    (inbox.folder / "slow-2027-01-04.csv").touch()
+    job = inbox.host.start("leaselock", "run", "--once-per", "1h", "poll", "--", "bash", "-c", SCRIPT)
+    job.runs_until("the later day", (inbox.folder / "began-2027-01-04.csv").exists)
+
+    (inbox.folder / "in/2027-01-03.csv").unlink()
+    (inbox.folder / "slow-2027-01-04.csv").unlink()
+    assert job.code() == 0, job.output()
+
+
 def test_call_without_the_store_loads_nothing(inbox):
     inbox.deliver("2027-01-04.csv")
     del inbox.host.env["LEASELOCK_STORE"]

@@ -88,6 +88,10 @@ class InTheShell(Workers):
         (self.folder / "in").rmdir()
         self.assertEqual(self.load(), (False, []))
 
+    def test_empty_folder_completes_an_outer_run(self):
+        self.command = ("leaselock", "run", "--once", "job", "--", *self.command)
+        self.assertEqual(self.load(), (True, []))
+
     def test_unfinished_file_of_a_delivery_is_left_out(self):
         self.create([b"a.csv", b".b.csv.SpjKbj"])
         self.assertEqual(self.load(), (True, [b"a.csv"]))

@@ -15,7 +15,7 @@ use crate::schema::Schema;
 use crate::screen::Terminal;
 use crate::support::{
     Running, Sandbox, assert_code, children_of, finish, leaselock, line_of, lives, pid_in, report,
-    stderr, stdout, wait_until, watchdog_of,
+    require, require_root, stderr, stdout, wait_until, watchdog_of,
 };
 
 /// A script that appends its item to the file `done`.
@@ -349,6 +349,52 @@ fn empty_list_is_done_and_quiet_prints_nothing() {
 }
 
 #[test]
+fn list_of_no_bytes_completes_no_outer_run() {
+    let program = env!("CARGO_BIN_EXE_leaselock");
+    let script = format!(r#"ls in | {program} each import -- sh -c '{NOTE}' sh"#);
+    let outer_calls: [(&[&str], i32); 4] = [
+        (&["run", "--once", "job"], 122),
+        (&["run", "--once-per", "@yearly", "--timezone", "UTC", "job"], 122),
+        (&["run", "--once", "job", "--", program, "run", "plain"], 122),
+        (&["each", "job"], 123),
+    ];
+    for (outer, code) in outer_calls {
+        let sandbox = Sandbox::new();
+        let call = || {
+            let command = sandbox.leaselock(&[outer, &["--", "sh", "-c", &script]].concat());
+            finish(&mut feed(&sandbox, command, "night\n"))
+        };
+        assert_code(&call(), code);
+
+        fs::create_dir(sandbox.file("in")).unwrap();
+        fs::write(sandbox.file("in/a"), "").unwrap();
+        assert_code(&call(), 0);
+        assert_eq!(done(&sandbox), ["a"], "{outer:?}");
+    }
+}
+
+#[test]
+fn empty_list_must_be_deliberate_only_under_once() {
+    let program = env!("CARGO_BIN_EXE_leaselock");
+    for (options, empty_list) in [("", "echo"), ("-0", r"printf '\0'")] {
+        let sandbox = Sandbox::new();
+        let run = |outer: &[&str], script: &str| {
+            sandbox.output(&[&["run"], outer, &["--", "sh", "-c", script]].concat())
+        };
+        let each = format!("{program} each {options} import -- false");
+
+        for script in [format!("true | {each}"), format!("{each} <&-")] {
+            assert_code(&run(&["plain"], &script), 0);
+            let output = run(&["--once", "job"], &script);
+            assert_code(&output, 122);
+            assert!(stderr(&output).contains(&format!("&& {empty_list}; }}")), "{output:?}");
+        }
+        assert_code(&run(&["--once", "job"], &format!("{empty_list} | {each}")), 0);
+        assert_eq!(sandbox.state("job"), "done");
+    }
+}
+
+#[test]
 fn bad_input_is_refused_before_any_work() {
     let long = vec![b'x'; 200_000];
     let cases: [(&[&str], &[u8], &str); 13] = [
@@ -531,6 +577,70 @@ fn item_in_the_script_of_a_shell_is_refused() {
     assert_code(&output, 64);
     assert!(stderr(&output).contains("\"$LEASELOCK_ITEM\""), "{output:?}");
     assert!(!sandbox.file("ran").exists() && sandbox.stored().is_empty());
+}
+
+/// Checks that `unsafe_command` runs only the plain item, and that `safe_command`, which follows the
+/// hint, then runs the others. Both must call `./note` with the item.
+fn check_quoting(unsafe_command: &[&str], safe_command: &[&str]) {
+    let sandbox = Sandbox::new();
+    // Like ssh, this stand-in joins the words after the destination and gives them to a shell.
+    for (name, script) in [("note", NOTE), ("ssh", r#"shift; exec sh -c "$*""#)] {
+        fs::write(sandbox.file(&format!("{name}.txt")), format!("#!/bin/sh\n{script}\n")).unwrap();
+        // A file that this process has written may be busy, because other tests fork meanwhile.
+        let mut install = Command::new("install");
+        install.args([&format!("{name}.txt"), name]).current_dir(sandbox.files());
+        assert_code(&finish(&mut install), 0);
+    }
+    let call = |options: &[&str], command: &[&str]| {
+        let command = sandbox.leaselock(&[&["each"], options, &["job", "--"], command].concat());
+        finish(&mut feed(&sandbox, command, "a b\nplain.csv\nx;touch ran\n"))
+    };
+
+    let printed = stdout(&call(&["--dry-run"], unsafe_command));
+    assert!(printed.contains("plain.csv") && printed.lines().count() == 1, "{printed}");
+
+    let output = call(&["-q", "--json"], unsafe_command);
+    assert_code(&output, 123);
+    assert_eq!(report(&output)["failures"].as_array().unwrap().len(), 2);
+    assert_eq!(stderr(&output).matches("hint: ").count(), 1, "{output:?}");
+    assert_eq!(done(&sandbox), ["plain.csv"]);
+
+    assert_code(&call(&[], safe_command), 0);
+    assert_eq!(done(&sandbox), ["a b", "plain.csv", "x;touch ran"]);
+    assert!(!sandbox.file("ran").exists());
+}
+
+#[test]
+fn item_that_needs_quoting_fails_in_a_remote_command() {
+    let through_stdin = r#"printf "%s\0" "$LEASELOCK_ITEM" | ./ssh host xargs -0 ./note"#;
+    check_quoting(&["./ssh", "host", "./note", "{}"], &["sh", "-c", through_stdin]);
+    check_quoting(&["nice", "./ssh", "host", "./note"], &["sh", "-c", through_stdin]);
+}
+
+#[test]
+#[ignore = "needs flock and script"]
+fn item_that_needs_quoting_fails_in_the_script_of_flock_or_script() {
+    require("flock");
+    require("script");
+    check_quoting(&["flock", "file", "-c", "./note {}"], &["flock", "file", "./note", "{}"]);
+    check_quoting(
+        &["script", "-qec", "./note {}", "/dev/null"],
+        &["env", "ITEM={}", "script", "-qec", r#"./note "$ITEM""#, "/dev/null"],
+    );
+}
+
+#[test]
+#[ignore = "needs root"]
+fn item_that_needs_quoting_fails_in_the_script_of_su_or_runuser() {
+    require_root();
+    check_quoting(
+        &["su", "root", "--command=./note {}"],
+        &["su", "root", "-c", r#"./note "$1""#, "--", "sh", "{}"],
+    );
+    check_quoting(
+        &["runuser", "root", "-c", "./note {}"],
+        &["runuser", "-u", "root", "--", "./note", "{}"],
+    );
 }
 
 #[test]

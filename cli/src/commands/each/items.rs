@@ -4,6 +4,7 @@ use std::io::{self, BufRead, IsTerminal};
 
 use leaselock::each::{Items, shorten};
 
+use crate::acquire::nested;
 use crate::output::exit::{self, CliError};
 use crate::output::format;
 
@@ -13,6 +14,9 @@ const MAX_ITEM_BYTES: usize = 100_000;
 
 /// Reads all items from stdin, skipping empty ones. Items are terminated by NUL if
 /// `is_null_separated`, and by a newline otherwise.
+///
+/// Under an outer `--once`, fails if stdin has no bytes at all. That's what a failed program leaves
+/// in a pipe, and our success would be recorded and block the retry.
 pub(super) fn read(is_null_separated: bool) -> Result<Items, CliError> {
     // The user may have forgotten the pipe, and would mistake our silence for a slow store.
     if io::stdin().is_terminal() {
@@ -20,11 +24,15 @@ pub(super) fn read(is_null_separated: bool) -> Result<Items, CliError> {
     }
     let separator = if is_null_separated { b'\0' } else { b'\n' };
 
+    let mut pieces = (1..).zip(io::stdin().lock().split(separator)).peekable();
+    if pieces.peek().is_none() && nested::is_under_outer_once() {
+        return Err(no_list_error(is_null_separated));
+    }
+
     // Stream the items into the list, because buffering all the input first would double the memory
     // use. If any item can't be passed to a command, reject the whole list: no rerun could ever
     // complete it.
     let mut refusal = None;
-    let mut pieces = (1..).zip(io::stdin().lock().split(separator));
     let texts = std::iter::from_fn(|| {
         let (number, piece) = pieces.next()?;
         match parse(piece, number, is_null_separated) {
@@ -37,6 +45,15 @@ pub(super) fn read(is_null_separated: bool) -> Result<Items, CliError> {
     });
     let items = Items::new(texts.filter(|text| !text.is_empty()))?;
     refusal.map_or(Ok(items), Err)
+}
+
+fn no_list_error(is_null_separated: bool) -> CliError {
+    let message = "stdin is empty, so the program that makes the list may have failed: not counted \
+                   as a success for the outer --once, --once-per or `each`";
+    let empty_item = if is_null_separated { r"printf '\0'" } else { "echo" };
+    CliError::new(exit::UNFINISHED, message).hint(format!(
+        "if the list may be empty, end it with `{empty_item}`, as in `{{ ./make-list && {empty_item}; }} | leaselock each …`"
+    ))
 }
 
 /// Validates and decodes one item. `number` is its 1-based position, for error messages.

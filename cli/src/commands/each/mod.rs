@@ -20,7 +20,7 @@ use std::io::{self, PipeReader, PipeWriter};
 
 use futures::StreamExt;
 use futures::stream::{once, select_all, unfold};
-use leaselock::each::Items;
+use leaselock::each::{Items, shorten};
 use nix::libc::SIGINT;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
@@ -48,9 +48,11 @@ use crate::sys::signals::Signals;
 use crate::sys::terminal::{self, CtrlC, Terminal};
 use crate::watchdog::protocol::Receiver;
 
+mod getopt;
 mod items;
 mod progress;
 mod relay;
+mod scripts;
 mod tally;
 mod team;
 mod template;
@@ -106,7 +108,15 @@ async fn dry_run(job: &Job<'_>, options: BatchOptions, items: &Items) -> Result<
     let store = open::open(job.global).await?;
     let progress = ReadProgress::new(&store, "records", job.global.quiet);
     let pending = progress.until(options.each(job, &store).pending(items)).await?;
+    let mut runnable = pending.len();
+    let mut hint = None;
     for item in &pending {
+        if let Some(runner) = template::misreader_of(item, &job.args.command) {
+            job.alert(&format!("{:?} would fail: {}", shorten(item), runner.refusal()));
+            runnable -= 1;
+            hint = Some(runner.hint());
+            continue;
+        }
         let command = template::command_for(item, &job.args.command);
         let words: Vec<_> = command.iter().map(|word| quoted(&word.to_string_lossy())).collect();
         if stdout::print(&words.join(" "))? == Delivery::NoReader {
@@ -114,7 +124,10 @@ async fn dry_run(job: &Job<'_>, options: BatchOptions, items: &Items) -> Result<
         }
     }
     let total = format::counted(items.len(), "item", "items");
-    job.inform(&format!("{} of {total} would run; nothing was recorded", pending.len()));
+    job.inform(&format!("{runnable} of {total} would run; nothing was recorded"));
+    if let Some(hint) = hint {
+        format::print_status(&format!("hint: {hint}"));
+    }
     Ok(0)
 }
 

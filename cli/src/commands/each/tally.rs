@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use leaselock::each::{Progress, Report, shorten};
 use serde_json::json;
 
+use crate::commands::each::template;
 use crate::commands::each::worker::FromWorker;
 use crate::output::exit::{self, CliError};
 use crate::output::{format, stderr};
@@ -88,7 +89,7 @@ impl Tally {
 
         let mut text = String::new();
         if exit_code != 0 || !job.global.quiet {
-            for line in self.lines(job) {
+            for line in self.lines(job).into_iter().chain(self.quoting_hint(job)) {
                 text.push_str(&format!("leaselock: {}\n", format::printable(&line)));
             }
         }
@@ -146,6 +147,14 @@ impl Tally {
             // Every worker that still had work to do was killed.
             (None, None, None) => exit::LOST,
         }
+    }
+
+    /// Returns a hint if an item has failed that the command can't take without quoting.
+    fn quoting_hint(&self, job: &Job<'_>) -> Option<String> {
+        let mut failures = self.report()?.failures.iter();
+        let runner = failures
+            .find_map(|failure| template::misreader_of(&failure.item, &job.args.command))?;
+        Some(format!("hint: {}", runner.hint()))
     }
 
     fn lines(&self, job: &Job<'_>) -> Vec<String> {

@@ -4,9 +4,10 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
+use crate::args::quoted;
+use crate::commands::each::scripts::{self, ScriptRunner};
 use crate::output::exit::{self, CliError};
 use crate::supervisor::job::PLACEHOLDER;
-use crate::sys::shell::is_shell;
 
 /// Placeholders that GNU parallel and rush replace with part of the item, without their braces.
 /// Each may be preceded by a number, and a number alone is a placeholder too.
@@ -46,7 +47,7 @@ pub(super) fn check_common_mistakes(template: &[OsString]) -> Result<(), CliErro
             ));
         }
     }
-    if puts_item_into_script(template) {
+    if inspect(template, scripts::is_item_in_script_of_shell) {
         let message = "the item would become part of the shell script and be executed as code";
         return Err(CliError::new(exit::USAGE, message).hint(
             "write \"$LEASELOCK_ITEM\" in place of {}, and put the script in single quotes",
@@ -55,47 +56,23 @@ pub(super) fn check_common_mistakes(template: &[OsString]) -> Result<(), CliErro
     Ok(())
 }
 
-/// Whether the item would become part of an `sh -c` script, and so be run as code. The shell can
-/// appear anywhere in the command, because wrappers such as `nice` and `docker run` may start it.
-fn puts_item_into_script(template: &[OsString]) -> bool {
+/// Returns the program, such as `su -c` or `ssh`, whose shell would split, expand or execute `item`.
+///
+/// An item that needs no quoting is safe there. We can't quote the others ourselves, because the
+/// script may have its own quotes around the placeholder, and we don't know which shell reads it.
+pub(super) fn misreader_of(item: &str, template: &[OsString]) -> Option<ScriptRunner> {
+    if quoted(item) == item {
+        return None;
+    }
+    inspect(template, ScriptRunner::find)
+}
+
+/// Calls `look` with the words of the command, with the placeholder wherever the item would be.
+fn inspect<T>(template: &[OsString], look: impl FnOnce(&[&str]) -> T) -> T {
     let command = command_for(PLACEHOLDER, template);
     let words: Vec<_> = command.iter().map(|word| word.to_string_lossy()).collect();
     let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
-
-    let shells = (0..words.len()).filter(|&position| is_shell(words[position]));
-    let mut scripts = shells.filter_map(|position| script_among(&words[position + 1..]));
-    scripts.any(|script| script.contains(PLACEHOLDER))
-}
-
-/// Finds the inline script in a shell's `arguments`.
-///
-/// The script is the first operand, provided that an earlier option contains `c`. Otherwise that
-/// operand is a script file, and any later options belong to it.
-fn script_among<'a>(arguments: &[&'a str]) -> Option<&'a str> {
-    let mut has_script = false;
-    let mut arguments = arguments.iter().copied();
-    let operand = loop {
-        let argument = arguments.next()?;
-        match argument {
-            "-" | "--" => break arguments.next()?,
-            // These two forms are specific to fish.
-            "--command" => has_script = true,
-            _ if argument.starts_with("--command=") => return Some(argument),
-            "--init-file" | "--rcfile" => {
-                arguments.next();
-            }
-            _ if argument.starts_with("--") => {}
-            _ if argument.starts_with(['-', '+']) => {
-                has_script |= argument.contains('c');
-                // `-o` and `-O` each consume the next word, as in `-euo pipefail`.
-                for _ in argument.matches(['o', 'O']) {
-                    arguments.next();
-                }
-            }
-            _ => break argument,
-        }
-    };
-    has_script.then_some(operand)
+    look(&words)
 }
 
 fn foreign_placeholder(word: &str) -> Option<&str> {
@@ -167,6 +144,25 @@ mod tests {
     }
 
     #[test]
+    fn appended_item_may_be_code_too() {
+        assert!(check_common_mistakes(&words(&["sh", "-c"])).is_err());
+        assert_eq!(misreader_of("a b", &words(&["su", "-c"])), Some(ScriptRunner::Su));
+        assert_eq!(misreader_of("a b", &words(&["ssh", "host", "rm"])), Some(ScriptRunner::Ssh));
+        assert_eq!(misreader_of("a b", &words(&["su", "ana", "-c", "script"])), None);
+    }
+
+    #[test]
+    fn only_an_item_that_needs_quoting_is_misread() {
+        let template = words(&["ssh", "host", "rm", "{}"]);
+        for item in ["a.csv", "in/2027-01-04T00:00+01:00", "day=1,b_c", "ana@host", "Zoë"] {
+            assert_eq!(misreader_of(item, &template), None, "{item}");
+        }
+        for special in " \t\n;&|<>()$`\\\"'*?[]{}~#!".chars() {
+            assert!(misreader_of(&format!("a{special}"), &template).is_some(), "{special}");
+        }
+    }
+
+    #[test]
     fn placeholders_of_other_tools_are_told_from_other_braces() {
         let foreign = "{.} {/} {//} {/.} {#} {%} {0#} {1} {-1} {2/.} {..} {+/} {=s/a/b/=} {1=uq=}";
         for placeholder in foreign.split(' ') {
@@ -176,37 +172,6 @@ mod tests {
         let others = r#"{} { }{ ${1} ${#} {{.}} [0-9]{4} \d{2} a\{2\} {0} {100} {1..3} {,.bak} {print} {"a":1}"#;
         for word in others.split(' ') {
             assert_eq!(foreign_placeholder(word), None, "{word}");
-        }
-    }
-
-    #[test]
-    fn only_the_script_of_a_shell_is_code() {
-        let is_code = |line: &str| puts_item_into_script(&words(&Vec::from_iter(line.split(' '))));
-        for line in [
-            "sh -c {}",
-            "sh -c",
-            "nice /bin/bash -ec -- x{}",
-            "bash -euo pipefail -c x{}",
-            "bash -c -o pipefail +O extglob x{}",
-            "bash --norc --rcfile file -lc x{}",
-            "bash wrapper.sh sh -c x{}",
-            "fish --command=x{}",
-            "/bin/ksh93 -c x{}",
-            "zsh-5.9 -c x{}",
-        ] {
-            assert!(is_code(line), "{line}");
-        }
-        for line in [
-            "sh -c script",
-            "sh -c script sh {}",
-            "bash -euo pipefail -c script bash {}",
-            "bash load.sh -c {}",
-            "bash -o noclobber {}",
-            "bash --norc -- -c {}",
-            "wc -c {}",
-            "sha256 -c {}",
-        ] {
-            assert!(!is_code(line), "{line}");
         }
     }
 }

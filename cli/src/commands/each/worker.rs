@@ -13,6 +13,7 @@ use nix::sys::signal::{Signal, raise};
 use serde::{Deserialize, Serialize};
 
 use crate::acquire::guard::AnyGuard;
+use crate::acquire::work_end::WorkEnd;
 use crate::acquire::{nested, request, wait};
 use crate::commands::each::team::SharedState;
 use crate::commands::each::template;
@@ -218,6 +219,7 @@ impl Worker<'_> {
     async fn run_item(&mut self, claim: Claim, number: u64) -> Result<(), CliError> {
         let Claim { item, key, run, .. } = claim;
         let attempt = run.attempt();
+        let misreader = template::misreader_of(&item, &self.job.args.command);
         let item = Item {
             key,
             command: template::command_for(&item, &self.job.args.command),
@@ -225,10 +227,9 @@ impl Worker<'_> {
             number,
         };
         let job = self.job.for_item(&item);
-        self.watchdog.send(&ToWatchdog::Item(item));
 
         let mut summary = Summary::default();
-        let term = Term {
+        let mut term = Term {
             job: &job,
             stores: slice::from_ref(&self.store),
             permits: None,
@@ -236,6 +237,15 @@ impl Worker<'_> {
             watchdog: self.watchdog,
             summary: &mut summary,
         };
+        if let Some(runner) = misreader {
+            let reason = runner.refusal();
+            job.inform(&reason);
+            // No work has started, so it doesn't matter if the lease was lost.
+            term.release(AnyGuard::Run(run), WorkEnd::Failed(reason)).await;
+            return Ok(());
+        }
+
+        self.watchdog.send(&ToWatchdog::Item(item));
         let end = term.run(AnyGuard::Run(run)).await;
         self.ctrl_c = summary.ctrl_c;
 
