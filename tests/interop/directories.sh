@@ -60,6 +60,68 @@ shares() {
     read_from_both_mounts
     read_a_record_that_returns
     look_for_names_that_were_missing "$work"/mount-{c,d}/locks
+    mount_point_of_a_share
+}
+
+# Runs leaselock on a directory, and checks its exit code. Leaves its stderr in $work/said.
+expect() { # exit code, directory, arguments
+    local code=0
+    "$leaselock" -q --store "file://$2" "${@:3}" >/dev/null 2>"$work/said" || code=$?
+    [[ $code == "$1" ]] || fail "$2: ${*:3} exits with $code instead of $1: $(cat "$work/said")"
+}
+
+# A share's mount point must not become a store, because it also exists on a host that failed to mount the share. This
+# share isn't empty: it has the store `locks`.
+mount_point_of_a_share() {
+    ln -s mount-a "$work/link"
+    for directory in "$work"/{mount-a,mount-a/,link}; do
+        expect 78 "$directory" init
+        expect 78 "$directory" run --once pay -- touch "$work/paid"
+        grep -qF "file://$work/mount-a/locks" "$work/said" || fail "the refusal names no directory inside the share"
+    done
+    [[ ! -e $work/paid && $(ls -A "$work/real") == locks ]] || fail "a refused mount point has been used"
+    expect 0 "$work/mount-a/new" init
+    expect 0 "$work/mount-a/new" run --once pay -- true
+
+    # Make the mount point an existing store, from the server's side. Each part uses a mount with nothing cached.
+    expect 0 "$work/real" run --once pay/1 -- true
+    rm -rf "$work/real/.leaselock"
+    expect 0 "$work/mount-b" run --once pay/1 -- false
+    rm -r "$work/real/pay"
+    mkdir -p "$work/real/.leaselock"
+    expect 0 "$work/mount-c" init
+    expect 0 "$work/mount-c" run other -- true
+    echo "the mount point of a share is refused, unless it is a store already"
+}
+
+# No store may start on the local disk, where /etc/fstab expects a share. This replaces /etc/fstab, so it must run in a
+# private mount namespace.
+unmounted_share() {
+    local share="$work/my share" url=$work/my%20share
+    mkdir "$share" "$work"/{old,local,volume}
+    ln -s "my share" "$work/listed link"
+    expect 0 "$work/old" run --once pay -- true
+    printf '%s\r\n' "# nas:/a $work/local nfs" "nas:/b $work/old nfs4 defaults 0 0" "tmpfs $work/volume tmpfs" \
+        "//nas/c	$work/listed\\040link/	cifs	noauto" "nas:/d $work/missing nfs" >"$work/fstab"
+    mount --bind "$work/fstab" /etc/fstab
+
+    expect 78 "$url" run --once pay -- true
+    expect 78 "$url" init
+    grep -qF "file://$url/locks" "$work/said" || fail "the refusal names no directory inside the unmounted share"
+    expect 78 "$url/team/locks" init
+    expect 78 "$url/locks?create=true" run --once pay -- true
+    expect 78 "$work/missing/locks" init
+    [[ -z $(ls -A "$share") && ! -e $work/missing ]] || fail "a directory was created under an unmounted share"
+    mkdir "$share/locks"
+    expect 78 "$url/locks" run --once pay -- true
+
+    expect 0 "$work/old" run --once pay -- false
+    expect 0 "$work/local" run --once pay -- true
+    mount -t tmpfs tmpfs "$work/volume"
+    expect 0 "$work/volume" run --once pay -- true
+    mount -t tmpfs tmpfs "$share"
+    expect 0 "$url/locks" init
+    echo "no store starts under a share that is not mounted"
 }
 
 # Tests negative lookup caching. One host looks up a queue's directory before it exists, and caches the miss. A waiter
@@ -255,6 +317,12 @@ if command -v sshfs sshd ssh-keygen >/dev/null && [[ -e /dev/fuse ]]; then
     shares
 else
     missing "two mounts of one directory: sshfs, sshd or FUSE is missing"
+fi
+if [[ -f /etc/fstab ]] && unshare --mount true; then
+    leaselock=$leaselock work=$work unshare --mount --propagation private \
+        bash -euc "$(declare -f fail expect unmounted_share); unmounted_share"
+else
+    missing "a share that is not mounted: /etc/fstab or mount namespaces are missing"
 fi
 mount_inside_a_store
 layers

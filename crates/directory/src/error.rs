@@ -21,6 +21,20 @@ pub enum DirectoryError {
     /// it.
     #[error("{0:?} is a bucket mounted by {1}, where several concurrent writers can win")]
     MountedBucket(PathBuf, &'static str),
+    /// The directory of a new store is the mount point of a network share.
+    #[error(
+        "{0:?} is the mount point of a network share, so a host that failed to mount the share \
+         would use its own disk"
+    )]
+    ShareMountPoint(PathBuf),
+    /// The directory of a new store belongs on a network share that isn't mounted.
+    #[error("/etc/fstab lists a network share at {mount_point:?}, but it is not mounted")]
+    ShareNotMounted {
+        /// The store's directory, which is `mount_point` or a directory below it.
+        root: PathBuf,
+        /// Where the share should be mounted.
+        mount_point: PathBuf,
+    },
     /// A symbolic link points outside the store's directory.
     #[error("{0:?} is a symbolic link that leads out of the store's directory")]
     OutsideRoot(PathBuf),
@@ -42,11 +56,14 @@ impl From<DirectoryError> for Error {
     fn from(error: DirectoryError) -> Self {
         use DirectoryError::{
             Absent, Damaged, IllegalKey, MountPoint, MountedBucket, Obstacle, OutsideRoot,
+            ShareMountPoint, ShareNotMounted,
         };
         let source = error.clone().into();
         match error {
-            Absent(path) => Self::NotFound { path: path.display().to_string(), source },
-            MountedBucket(..) => Self::NotSupported { source },
+            Absent(path) | ShareNotMounted { root: path, .. } => {
+                Self::NotFound { path: path.display().to_string(), source }
+            }
+            MountedBucket(..) | ShareMountPoint(_) => Self::NotSupported { source },
             IllegalKey(..) => Self::Generic { store: STORE, source },
             OutsideRoot(path) | MountPoint(path) | Obstacle(path) | Damaged(path, _) => {
                 Self::PermissionDenied { path: path.display().to_string(), source }

@@ -9,6 +9,7 @@
 // - `list`, `folders`: walk the directory tree
 // - `directory`: writes, reads and deletes objects by key
 // - `path`: maps a key to a directory inside the root
+// - `shares`, `mount_table`: keep a new store off a share's mount point
 // - `object`: manages one object's files, using renames to make updates atomic
 // - `version`: defines the format of a version file
 // - `threads`, `file_system`, `error`: shared by all of the above
@@ -20,10 +21,12 @@ mod folders;
 #[cfg(test)]
 mod interleaving_tests;
 mod list;
+mod mount_table;
 mod object;
 mod path;
 #[cfg(test)]
 mod pauses;
+mod shares;
 mod threads;
 mod version;
 
@@ -133,7 +136,11 @@ impl DirectoryStore {
     /// # Errors
     ///
     /// - [`Error::NotFound`]: the directory doesn't exist, perhaps because a share isn't mounted.
-    /// - [`Error::NotSupported`]: the directory is a mounted bucket.
+    ///   On Linux, also if it's empty and belongs on a share that `/etc/fstab` lists but that isn't
+    ///   mounted.
+    /// - [`Error::NotSupported`]: the directory is a mounted bucket. On Linux, also if it's the
+    ///   mount point of a network share, and has neither objects nor a `.leaselock` folder yet. Use
+    ///   a directory inside the share.
     /// - [`Error::PermissionDenied`]: this user cannot enter the directory.
     /// - [`Error::Generic`]: `root` is not a directory.
     pub fn open(root: impl Into<PathBuf>) -> Result<Self> {
@@ -141,6 +148,7 @@ impl DirectoryStore {
         let failed = |error| file_error(&root.0, error);
         let meta = std::fs::metadata(&root.0).map_err(failed)?;
         let file_system = FileSystem::of(&root.0, &meta)?;
+        shares::check_existing(&root.0, file_system.is_local)?;
         // Trust the directory's timestamp only locally: a network client may have made it up.
         let has_subsecond_times = AtomicBool::new(file_system.is_local && meta.mtime_nsec() != 0);
         let (threads, swept) = (Threads::start().map_err(failed)?, Mutex::default());
@@ -152,9 +160,13 @@ impl DirectoryStore {
     /// # Errors
     ///
     /// Returns the same errors as [`open`](Self::open). Also returns [`Error::PermissionDenied`] if
-    /// this user cannot create the directory.
+    /// this user cannot create the directory. Nothing is created under a share that `/etc/fstab`
+    /// lists but that isn't mounted.
     pub fn create(root: impl Into<PathBuf>) -> Result<Self> {
         let root = root.into();
+        if !root.exists() {
+            shares::check_missing(&root)?;
+        }
         path::create_root(&root).map_err(|error| file_error(&root, error))?;
         Self::open(root)
     }

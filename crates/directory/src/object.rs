@@ -509,6 +509,19 @@ fn remove_if_stale(entry: &fs::DirEntry, directory: &Path, now: i64) -> io::Resu
     fs::rename(entry.path(), &aside.path)
 }
 
+/// Returns whether `directory` is an object's, rather than an unrelated one such as `C#`.
+pub(crate) fn is_object(directory: &Path) -> bool {
+    let is_of_object = |entry: fs::DirEntry| {
+        let name = entry.file_name();
+        let name = name.to_string_lossy();
+        [NOW, GONE, VERSION]
+            .iter()
+            .any(|kind| name.strip_prefix(kind).and_then(Tag::parse).is_some())
+    };
+    directory.to_string_lossy().ends_with(OBJECT)
+        && fs::read_dir(directory).is_ok_and(|entries| entries.flatten().any(is_of_object))
+}
+
 pub(crate) fn sync(directory: &Path) -> io::Result<()> {
     match File::open(directory)?.sync_all() {
         // Some network file systems can't sync a directory, but their renames are synchronous.
