@@ -92,16 +92,27 @@ fn explain_directory_error(error: &DirectoryError) -> Error {
     let explained = |kind, hint: &str| Error::new(kind, error.to_string()).with_hint(hint);
     match error {
         DirectoryError::Absent(path) => {
-            // The hint is a shell command to paste, so escape any quote that would end the
-            // argument.
-            let url = Url::from_file_path(path);
-            let url = url.map_or("URL".into(), |url| url.as_str().replace('\'', "%27"));
-            let create =
-                format!("run `leaselock --store '{url}' init`, or set the option create=true");
             let hint = format!(
                 "if the directory is on a network share, mount the share. To create the \
-                 directory, {create}"
+                 directory, {}",
+                how_to_create(path)
             );
+            explained(StoreNotFound, &hint)
+        }
+        DirectoryError::ShareMountPoint(path) => {
+            let create = how_to_create(&path.join("locks"));
+            explained(
+                UnfitStore,
+                &format!("use a directory inside the share. To create one, {create}"),
+            )
+        }
+        DirectoryError::ShareNotMounted { root, mount_point } => {
+            let mut hint = "mount the share, or remove its line if it is no longer used".to_owned();
+            if root == mount_point {
+                let create = how_to_create(&root.join("locks"));
+                hint +=
+                    &format!(". A new store needs a directory inside the mounted share: {create}");
+            }
             explained(StoreNotFound, &hint)
         }
         DirectoryError::MountedBucket(..) => {
@@ -128,6 +139,14 @@ fn explain_directory_error(error: &DirectoryError) -> Error {
             Error::new(InvalidName, message).with_hint(hint).caused_by(reason.clone())
         }
     }
+}
+
+#[cfg(unix)]
+fn how_to_create(directory: &std::path::Path) -> String {
+    // The hint is a shell command to paste, so escape any quote that would end the argument.
+    let url = Url::from_file_path(directory);
+    let url = url.map_or("URL".into(), |url| url.as_str().replace('\'', "%27"));
+    format!("run `leaselock --store '{url}' init`, or set the option create=true")
 }
 
 /// Explains file system errors that an operator can fix.
