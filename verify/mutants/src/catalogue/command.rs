@@ -65,6 +65,22 @@ pub(super) const MUTANTS: &[Mutant] = &[
         caught_by: Rust("cli", "tree::lock_is_held_after_a_signal_until_an_unstoppable_step_ends"),
         edits: &[replace("cli/src/watchdog/enforcer.rs", "self.poll_awaits_survivors()", "false")],
     },
+    Mutant {
+        name: "missing-list-is-success",
+        mistake: "a run counts as done although the program that makes its list has failed",
+        caught_by: Rust("cli", "each::list_of_no_bytes_completes_no_outer_run"),
+        edits: &[replace(
+            "cli/src/commands/each/items.rs",
+            "nested::is_under_outer_once()",
+            "false",
+        )],
+    },
+    Mutant {
+        name: "item-runs-as-code",
+        mistake: "the shell of ssh splits an item, or executes it",
+        caught_by: Rust("cli", "each::item_that_needs_quoting_fails_in_a_remote_command"),
+        edits: &[replace("cli/src/commands/each/template.rs", "quoted(item) == item", "true")],
+    },
     // Reintroduces the bug fixed in 07706f54.
     Mutant {
         name: "hanging-item-not-failed",

@@ -56,4 +56,17 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[skip("crates/directory/src/object.rs", "result => «result?»")],
     },
+    Mutant {
+        name: "inner-store-excuses-mount-point",
+        mistake: "a share's mount point becomes a store because there is another store inside it",
+        caught_by: Unit(
+            "crates/directory/src/lib.rs",
+            "shares::tests::only_its_own_objects_make_a_directory_a_store",
+        ),
+        edits: &[replace(
+            "crates/directory/src/shares.rs",
+            "!directory.join(OWN_FOLDER).exists()",
+            "true",
+        )],
+    },
 ];
