@@ -1,5 +1,6 @@
 //! [`Run`]: the lease under which work runs, and the ways to end it.
 
+use std::error::Error as _;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use proto::inspect::result_missing;
 use proto::lease::ReleaseOutcome;
 use proto::protocol::once::Completion;
 use proto::record::{Payload, StoredResult, cut_to_fit};
-use proto::types::error::{Error, Result};
+use proto::types::error::{Error, ErrorKind, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -92,17 +93,16 @@ impl Run {
         self,
         result: &T,
     ) -> Result<()> {
-        self.boxed_record_payload(Payload::result_of(result).map_err(reason_of)).await.outcome
+        self.boxed_record_payload(Payload::result_of(result)).await.outcome
     }
 
-    fn boxed_record_payload(
-        self,
-        result: Result<Payload, String>,
-    ) -> BoxFuture<'static, Recording> {
+    fn boxed_record_payload(self, result: Result<Payload>) -> BoxFuture<'static, Recording> {
         self.record_payload(result).boxed()
     }
 
-    async fn record_payload(self, result: Result<Payload, String>) -> Recording {
+    async fn record_payload(self, result: Result<Payload>) -> Recording {
+        // Only this caller gets the serializer's message.
+        let cause = result.as_ref().err().and_then(Error::source).map(ToString::to_string);
         let completion = self.completion(result);
         let Self { guard, settings } = self;
         let missing = match &completion.result {
@@ -132,7 +132,10 @@ impl Run {
             } else {
                 tracing::warn!(error = %missing, "a result was not stored");
             }
-            outcome = Err(missing);
+            outcome = Err(match cause {
+                Some(cause) => missing.caused_by(cause),
+                None => missing,
+            });
         }
         Recording { outcome, loss }
     }
@@ -170,10 +173,11 @@ impl Run {
     ///
     /// If the result can't be stored, the reason is recorded in its place. Failing instead would
     /// make the next caller repeat finished work.
-    fn completion(&self, result: Result<Payload, String>) -> Completion {
+    fn completion(&self, result: Result<Payload>) -> Completion {
         let result = match result {
             Ok(value) => StoredResult::Value(value),
-            Err(why) => StoredResult::Missing(cut_to_fit(why)),
+            // Leave out the cause: the serializer's message may contain secrets.
+            Err(error) => StoredResult::Missing(cut_to_fit(error.message().to_owned())),
         };
         Completion {
             result,
@@ -199,7 +203,8 @@ impl Run {
     /// # Cancel safety
     /// Dropping the future doesn't stop the write.
     pub async fn record(self, result: Result<&str, String>) -> Recording {
-        let payload = result.and_then(|json| Payload::result_from_json(json).map_err(reason_of));
+        let json = result.map_err(|reason| Error::new(ErrorKind::InvalidOptions, reason));
+        let payload = json.and_then(Payload::result_from_json);
         self.boxed_record_payload(payload).await
     }
 
@@ -216,9 +221,4 @@ impl Run {
     pub fn release_unused(self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
         self.guard.abandon()
     }
-}
-
-/// Returns the reason that later callers see for a result that was rejected with `error`.
-fn reason_of(error: Error) -> String {
-    error.without_hint()
 }
