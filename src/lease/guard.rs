@@ -81,7 +81,7 @@ impl fmt::Debug for LockGuard {
         f.debug_struct("LockGuard")
             .field("name", &self.name())
             .field("token", &self.token().get())
-            .field("held", &self.is_held())
+            .field("held", &self.state.is_held())
             .finish_non_exhaustive()
     }
 }
@@ -183,6 +183,9 @@ impl LockGuard {
     /// `false`, it never returns `true` again, unless [late
     /// renewals](crate::StoreBuilder::late_renewals) are enabled.
     ///
+    /// If it returns `false` to the work of [`Once::run`](crate::once::Once::run), that work isn't
+    /// recorded as done.
+    ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {
@@ -198,7 +201,11 @@ impl LockGuard {
     /// # }
     /// ```
     pub fn is_held(&self) -> bool {
-        self.state.is_held()
+        let is_held = self.state.is_held();
+        if !is_held {
+            Holding::on_told_to_stop(&self.state);
+        }
+        is_held
     }
 
     /// Returns an error if the lock is not [held](Self::is_held), for use with `?` in loops.
@@ -409,7 +416,7 @@ impl LockGuard {
     ///
     /// - If the lease is lost, the history says `expired` or `broken` instead.
     /// - If the lease is [detached](Self::detach), the mark is discarded.
-    /// - If the work of `once` returns `Ok`, it counts as done regardless.
+    /// - If the work of `once` returns `Ok`, the mark doesn't keep it from counting as done.
     pub fn mark_failed(&self, reason: impl Into<String>) {
         self.state.mark(Explanation::failed(reason));
     }
@@ -537,7 +544,8 @@ impl LockGuard {
     /// # Cancel safety
     /// Cancel safe.
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<> {
-        self.watch().lost()
+        let state = Arc::clone(&self.state);
+        self.watch().lost().inspect(move |_| Holding::on_told_to_stop(&state))
     }
 
     /// Completes when the lease is lost or at risk.

@@ -10,13 +10,17 @@
 //! definitely keeps that lock until it ends. So each poll of such work pushes its leases onto a
 //! thread-local stack, which any acquisition inside the work checks. A task spawned by the work is
 //! polled outside that scope, and is allowed to wait.
+//!
+//! The same stack tells whether it was the work of a `once` run, rather than some other task or
+//! thread, that learned from the guard that it has to stop.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use proto::record::Kind;
 use proto::types::error::{Error, ErrorKind};
@@ -45,6 +49,8 @@ pub struct Holding {
     /// Locks that another process holds on the caller's behalf.
     inherited: Vec<HeldLock>,
     is_work_of_once: bool,
+    /// Whether code in this scope has asked the guard, and learned that the lease isn't held.
+    was_told_to_stop: AtomicBool,
 }
 
 /// A lock or `once` key that another process holds on behalf of this one.
@@ -113,12 +119,36 @@ impl Holding {
             return work.await;
         }
         let holding = Arc::new(self);
-        let mut work = pin!(work);
-        poll_fn(|cx| {
-            let _entered = EnteredScope::new(&holding);
+        holding.shared_scope(pin!(work)).await
+    }
+
+    /// Like [`scope`](Self::scope), for a caller that needs this value afterwards.
+    pub(crate) fn shared_scope<T>(
+        self: &Arc<Self>,
+        mut work: Pin<&mut impl Future<Output = T>>,
+    ) -> impl Future<Output = T> {
+        poll_fn(move |cx| {
+            let _entered = EnteredScope::new(self);
             work.as_mut().poll(cx)
         })
-        .await
+    }
+
+    /// Called when a guard has told the calling code that the lease `state` isn't held.
+    pub(crate) fn on_told_to_stop(state: &Arc<LeaseState>) {
+        // Don't call `enclosing`, because `LockGuard::is_held` promises not to allocate.
+        let _ = SCOPES.try_with(|scopes| {
+            for scope in scopes.borrow().iter() {
+                if scope.leases.iter().any(|lease| Arc::ptr_eq(lease, state)) {
+                    scope.was_told_to_stop.store(true, Ordering::Relaxed);
+                }
+            }
+        });
+    }
+
+    /// Returns whether code in this scope has learned from a guard that one of the scope's leases
+    /// isn't held.
+    pub(crate) fn was_told_to_stop(&self) -> bool {
+        self.was_told_to_stop.load(Ordering::Relaxed)
     }
 
     /// Creates a `Holding` from the leases of guards that the caller keeps until its work ends.

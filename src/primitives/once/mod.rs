@@ -42,6 +42,7 @@ use crate::lease::guard::LockGuard;
 use crate::lease::holding::{Holding, Nesting, waits_for_itself};
 use crate::lease::options::{LockOptions, check_retention};
 use crate::lease::setters::option_methods;
+use crate::lease::state::{LeasePhase, not_held_error};
 use crate::primitives::methods::flush_method;
 use crate::primitives::once::attempts::AttemptLimits;
 pub use crate::primitives::once::bytes::Bytes;
@@ -467,7 +468,9 @@ impl Once {
     /// Runs `work` unless it has already succeeded.
     ///
     /// If another process is running the work, this waits for it. If the lease is lost, the work is
-    /// dropped immediately.
+    /// dropped immediately. Work that learns of the loss first, from its guard's
+    /// [`is_held`](LockGuard::is_held), [`check`](LockGuard::check) or [`lost`](LockGuard::lost),
+    /// doesn't count as done even if it returns `Ok`. So ask before a step, not after the last one.
     ///
     /// If the work returns `Err`, this call returns that error and records a failure, storing only
     /// the error's type. The next caller then runs the work again.
@@ -492,8 +495,8 @@ impl Once {
     ///   wasn't stored or can't be deserialized as `T`.
     ///
     /// Once the work has started, the call can fail with:
-    /// - [`Lost`](ErrorKind::Lost): the lease was lost. Either the work was dropped, or it returned
-    ///   but its success wasn't recorded because another run succeeded first.
+    /// - [`Lost`](ErrorKind::Lost): the lease was lost. Either the work was dropped or told to
+    ///   stop, or it returned but its success wasn't recorded because another run succeeded first.
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the work was done, but the store didn't confirm
     ///   its success within the [`record_timeout`](Self::record_timeout). The
     ///   [`Store`](crate::Store) keeps the result in memory. Run the key again through the same
@@ -639,7 +642,8 @@ impl Once {
     ///     Start::Run(run) => match run.guard().run(charge(once.key())).await? {
     ///         Ok(receipt) => run.finish(&receipt).await?,
     ///         Err(error) => {
-    ///             run.fail(error.to_string()).await?; // the next caller tries again
+    ///             eprintln!("{error}"); // may contain secrets, so don't store it
+    ///             run.fail("the charge failed").await?; // the next caller tries again
     ///         }
     ///     },
     ///     Start::Done(done) => println!("paid before, by {}", done.owner),
@@ -1072,7 +1076,8 @@ impl Run {
     /// Use this if you need to make a decision between starting the run and doing the work.
     ///
     /// The outcome is never [`AlreadyDone`](Outcome::AlreadyDone). If the lease is lost, the work
-    /// is dropped immediately, but work that has returned `Ok` is recorded even after a loss.
+    /// is dropped immediately, but work that has returned `Ok` is recorded even after a loss,
+    /// unless its guard had told it to stop.
     ///
     /// # Errors
     /// Any error that [`Once::run`] can return once the work has started.
@@ -1103,11 +1108,17 @@ impl Run {
         // `LockGuard::run` discards the output of work that outlives its lease. Keep the output in
         // `returned`, because the success can often still be recorded.
         let mut returned = None;
-        let holding = Holding::of_work_of_once(&self.guard().state);
-        let working = async { returned = Some(holding.scope(pin!(work(self.guard()))).await) };
+        let holding = Arc::new(Holding::of_work_of_once(&self.guard().state));
+        let working =
+            async { returned = Some(holding.shared_scope(pin!(work(self.guard()))).await) };
         let lease_outcome = self.guard().run(working).await;
 
         match (returned, lease_outcome) {
+            // The work may have returned early. If its lease is held again, it was only overdue.
+            (Some(Ok(_)), lease_outcome) if holding.was_told_to_stop() => {
+                let ended = lease_outcome.err();
+                Err(ended.unwrap_or_else(|| not_held_error(LeasePhase::Overdue)).into())
+            }
             (Some(Ok(value)), _) => match self.finish(&value).await {
                 Ok(()) => Ok(Outcome::Ran(value)),
                 Err(error) if error.kind() == ErrorKind::ResultMissing => {

@@ -314,7 +314,8 @@ impl Each {
     ///     match run.guard().run(load(&item)).await? {
     ///         Ok(()) => run.finish(&()).await?,
     ///         Err(error) => {
-    ///             run.fail(error.to_string()).await?;
+    ///             eprintln!("{item}: {error}"); // may contain secrets, so don't store it
+    ///             run.fail("the load failed").await?;
     ///         }
     ///     }
     /// }

@@ -604,7 +604,11 @@ async fn work_that_outlives_its_lease_is_done_if_no_other_run_came_first() {
             } else {
                 // Simulate work that blocks its thread, and so can't be dropped at its deadline.
                 world.clock.advance(LONG);
-                assert!(!guard.is_held());
+                // Neither of these is a question by the work.
+                assert!(
+                    std::thread::scope(|scope| scope.spawn(|| !guard.is_held()).join()).unwrap()
+                );
+                assert!(format!("{guard:?}").contains("held: false"));
             }
             Ok::<_, Error>(7)
         };
@@ -614,6 +618,77 @@ async fn work_that_outlives_its_lease_is_done_if_no_other_run_came_first() {
         let done = other.inspect().await.expect("reads").done.expect("is done");
         assert!(stored(&done) == "7" && done.fingerprint.is_some(), "{done:?}");
     }
+}
+
+#[tokio::test]
+async fn work_that_its_guard_told_to_stop_is_not_done() {
+    let questions: [fn(&leaselock::LockGuard) -> bool; 3] = [
+        |guard| guard.is_held(),
+        |guard| guard.check().is_ok(),
+        |guard| guard.lost().now_or_never().is_none(),
+    ];
+    for may_go_on in questions {
+        let world = new_world();
+        let once = world.process().await.once("x");
+        let work = async |guard: &leaselock::LockGuard| {
+            let mut steps = 0;
+            while steps < 10 && may_go_on(guard) {
+                steps += 1;
+                if steps == 3 {
+                    world.clock.advance(LONG);
+                }
+            }
+            assert_eq!(steps, 3);
+            Ok::<_, Error>(steps)
+        };
+
+        let error = world.clock.passing(once.run(work)).await.expect_err("stopped early");
+        assert_eq!(error.kind(), ErrorKind::Lost);
+        let again = world.clock.passing(run_work(&once, 10)).await;
+        assert_eq!(again, Outcome::Ran(receipt(10)));
+    }
+}
+
+#[tokio::test]
+async fn item_that_its_guard_told_to_stop_is_not_done() {
+    let world = new_world();
+    let each = world.process().await.each("job");
+    let finished = AtomicU32::new(0);
+    let work = async |_: &str, guard: &leaselock::LockGuard| {
+        if guard.attempt() == 1 {
+            world.clock.advance(LONG);
+        }
+        if guard.is_held() {
+            finished.fetch_add(1, Ordering::SeqCst);
+        }
+        Ok::<_, Error>(())
+    };
+
+    let error = world.clock.passing(each.run(["a"], work)).await.expect_err("stopped early");
+    assert_eq!(error.kind(), ErrorKind::GaveUp);
+    world.clock.passing(each.run(["a"], work)).await.expect("runs the item again");
+    assert_eq!(finished.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test]
+async fn message_of_a_serializer_is_not_stored() {
+    #[derive(Debug, PartialEq, Deserialize)]
+    struct Card;
+
+    impl Serialize for Card {
+        fn serialize<S: serde::Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
+            Err(serde::ser::Error::custom("pi_SECRET42"))
+        }
+    }
+
+    let world = new_world();
+    let once = world.process().await.once("x");
+
+    let outcome = once.run(async |_| Ok::<_, Error>(Card)).await.expect("is done");
+    let Outcome::Unstored { error, .. } = outcome else { panic!("it cannot be serialized") };
+    assert!(format!("{error:#}").contains("SECRET"), "the first caller gets the cause");
+    let done = once.inspect().await.expect("reads").done.expect("is done");
+    assert!(!done.result_missing.expect("has no result").contains("SECRET"));
 }
 
 #[tokio::test]

@@ -16,6 +16,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "stopped-work-is-done",
+        mistake: "work counts as done although its guard told it to stop",
+        caught_by: Rust("it", "primitives::once::work_that_its_guard_told_to_stop_is_not_done"),
+        edits: &[replace("src/primitives/once/mod.rs", "holding.was_told_to_stop()", "false")],
+    },
+    Mutant {
         name: "result-of-another-run",
         mistake: "a run records its result after another run has taken over",
         caught_by: Rust(
