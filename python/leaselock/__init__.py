@@ -44,6 +44,7 @@ if TYPE_CHECKING:  # Importing `typing` would take longer than all our other imp
     from ._once import Once as Once
     from ._run import Period as Period, Run as Run, ScheduledRun as ScheduledRun
     from ._types import ObjectStore
+    from ._unstored import Unstored as Unstored
 
 from . import _leaselock
 
@@ -73,6 +74,7 @@ if not TYPE_CHECKING:  # Type checkers get these names from the imports above.
         "Period": "_run",
         "Run": "_run",
         "ScheduledRun": "_run",
+        "Unstored": "_unstored",
         "escape": "_names",
     }
     __all__ = ["Polling", "PruneProgress", "Quorum", "Store", "__version__", "log_level", "open"]

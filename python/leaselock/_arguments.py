@@ -30,6 +30,10 @@ TIMEOUT_MAX = 9_223_372_036
 MAX_COUNT = 2**32 - 1
 
 
+class NotJson(TypeError):
+    """A value has a type that JSON lacks. The message names the type, but not the value."""
+
+
 def wrong_type(value: object, expected: str) -> TypeError:
     """Return a `TypeError` with the same wording as the native core's."""
     return TypeError(f"{type(value).__qualname__!r} object is not an instance of {expected!r}")
@@ -151,7 +155,7 @@ def _plain_scalar(value: Any) -> Any:
             return value.item()
         if value.dtype.kind == "f":
             return float(value)  # `item` wouldn't convert a `longdouble`.
-    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+    raise NotJson(f"Object of type {type(value).__name__} is not JSON serializable")
 
 
 def operator_request(what: str, expect: Any, force: bool, reason: str | None, by: str | None) -> dict[str, Any]:

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 #: slow or is down, the cancellation propagates and we finish leaving in the background.
 WITHDRAWAL_TIMEOUT = 2
 
-#: Set while a batch's work is running. The callback must see any `SystemExit` before it ends the event loop.
+#: Set while the work of a `Run` is running. The callback must see any `SystemExit` before it ends the event loop.
 ON_EXIT: ContextVar[Callable[[SystemExit], None] | None] = ContextVar("leaselock exit", default=None)
 
 
@@ -118,7 +118,7 @@ async def run_under(leased: Leased, work: Awaitable[T], cancellation: Cancellati
         try:
             result = await work
         except SystemExit as end:
-            # `SystemExit` propagates from our task straight out of the event loop, so an enclosing batch's work would
+            # `SystemExit` propagates from our task straight out of the event loop, so an enclosing run would
             # never see it.
             if (on_exit := ON_EXIT.get()) is not None:
                 on_exit(end)

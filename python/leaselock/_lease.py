@@ -103,8 +103,8 @@ class Leased:
         if `Store.shutdown` releases the lock while you hold it. It doesn't run
         after your own release, or when the interpreter exits.
 
-        With `once` and `each`, work that stops early must raise an exception,
-        as `check` does. Otherwise it can be recorded as done.
+        With `once` and `each`, work that this callback stops must raise an
+        exception, as `check` does. Otherwise it can be recorded as done.
 
         The callback and everything it refers to stay in memory until the lease
         ends.

@@ -241,9 +241,8 @@ class Store(BaseStore):
 
         Unlike with `once`, a result that can't be stored isn't an error,
         regardless of the work's annotation. The call that ran the work returns
-        the result, and later calls in that period return None, although the
-        type hints of `Once` don't show this. A warning is logged if the result
-        is a function, or if `encode` fails.
+        the result, and later calls in that period return an `Unstored`. A
+        warning is logged if `encode` fails.
 
         Args:
         - `schedule`: a cron expression such as "30 1 * * *", a shorthand such
