@@ -6,8 +6,8 @@ Given a `Run`, this module calls the user's function, following three rules:
 - If the work returns, record it as done, even if the caller is cancelled at that moment. Otherwise the next caller
   would repeat it, and might charge a card twice. The one gap is the few microseconds in which we check that the work
   has really finished: a Ctrl-C there counts as interrupting the work.
-- If the work raises or may not have finished, don't record it as done, and raise an exception to the caller. End the
-  run immediately, so the next caller doesn't have to wait for the lease to expire.
+- If the work raises, was told by its guard to stop, or may not have finished, don't record it as done, and raise an
+  exception to the caller. End the run immediately, so the next caller doesn't have to wait for the lease to expire.
 - Count an attempt only if the work was actually called. That's why we prepare the call first, and then pass it to
   `Run._attempt`.
 """
@@ -17,7 +17,7 @@ from __future__ import annotations
 from ._arguments import operator_request, to_name
 from ._base_store import BaseStore
 from ._caller import Caller
-from ._calls import checked, from_json, outcome_of, wait, wait_async
+from ._calls import checked, exception_for, from_json, outcome_of, wait, wait_async
 from ._lease import ENCLOSING_RUNS, holders_of, kept_while_waiting
 from ._lease_options import ONCE_OPTIONS, Options
 from ._leaselock import Failure, OnceHandle, RunHandle, hold_during, quoted
@@ -26,6 +26,7 @@ from ._public_names import created_by, keep_first_namespace, without_annotations
 from ._results import decode_earlier_result, refuse_unstorable
 from ._run import new_run
 from ._unfinished import finished_result, refuse_pending, run_to_end
+from ._unstored import Unstored
 from .errors import Deadlock
 
 TYPE_CHECKING = False
@@ -45,6 +46,10 @@ if TYPE_CHECKING:
 
 class EarlierSuccess(dict):  # type: ignore[type-arg]
     """The dict that `Once.start` returns if the work is already done. Raises a helpful error if used in `with`."""
+
+    def __bool__(self) -> bool:
+        # Otherwise `if run := once.start():` would repeat the work.
+        return False
 
     def __enter__(self, *_: object) -> None:
         raise TypeError(
@@ -168,9 +173,11 @@ class Once:
         returns, it counts as done, even if its result can't be stored.
 
         However, a result that shows the work may be unfinished, such as a
-        future, a running process or a generator, raises `TypeError` and doesn't
-        count as done. With the `encode` option, a generator or other lazy
-        iterator is instead consumed as part of the work.
+        future, a running process, a generator or an uncalled function, raises
+        `TypeError` and doesn't count as done. With the `encode` option, a
+        generator or other lazy iterator is instead consumed as part of the
+        work. Nor is work done if `Run.is_held` or `Run.check` told it to stop,
+        or if it calls `sys.exit`, whose code 0 then becomes 1.
 
         Execution is at-least-once, as long as a caller retries: if this process
         dies after the work but before the success is recorded, the next caller
@@ -182,11 +189,12 @@ class Once:
         and every retry gets the old result.
 
         The result is stored as at most 64 KiB of JSON, and must compare equal
-        after a JSON round trip. Later calls get plain types, such as a `str`
-        for a `StrEnum` member. For a result that doesn't round-trip, such as a
-        `Decimal`, pass `encode` and `decode` to `Store.once`. If you don't, and
-        the return annotation of `work` shows such a type, the call raises
-        `TypeError` before running the work.
+        after a JSON round trip. Every call, including the first, returns the
+        value decoded from that JSON. For a result that doesn't round-trip, such
+        as a `Decimal`, pass `encode` and `decode` to `Store.once`. The first
+        call then returns the work's own value. If you don't, and the return
+        annotation of `work` shows such a type, the call raises `TypeError`
+        before running the work.
 
         Raises:
         - `ResultMissing`: the work is done, but its result wasn't stored, or
@@ -196,7 +204,8 @@ class Once:
         - `Timeout`: another process is still running the work after `timeout`
           seconds, or when the period ends.
         - `GaveUp`: the key has had `max_attempts` unsuccessful attempts.
-        - `Lost`: the lease was lost, and another run has taken over.
+        - `Lost`: the lease was lost, and either the work was told to stop or
+          another run has taken over.
         - `Unconfirmed`: the work is done, but the store didn't confirm the
           success within `record_timeout`. Repeat the call with this key on the
           same `Store`, which records and returns the result without running the
@@ -205,7 +214,7 @@ class Once:
           lease, or the call would wait forever because the enclosing code holds
           a lock with the same name.
 
-        If one of these is raised after `work` has returned, the exception's
+        If one of these is raised after `work` has finished, the exception's
         `has_result` is True, and its `result` is the return value of `work`.
         """
         import functools
@@ -243,7 +252,7 @@ class Once:
         If the work still needs doing, returns a `Run`. Do the work, then call
         `Run.finish`.
 
-        If the work has already succeeded, returns a dict describing the
+        If the work has already succeeded, returns a falsy dict describing the
         successful run:
         - `result`: what that run returned.
         - `token`: its fencing token.
@@ -398,9 +407,10 @@ class Once:
             return new_run(checked(outcome), self._store, self._options)
         description, result = outcome
         success: dict[str, Any] = from_json(description)
-        # A scheduled job's result may be missing. In that case leave it as None, and don't call `decode`.
-        if self._schedule is None or not isinstance(result, Failure):
-            is_scheduled = self._schedule is not None
+        is_scheduled = self._schedule is not None
+        if is_scheduled and isinstance(result, Failure):
+            success["result"] = Unstored(exception_for(result))
+        else:
             success["result"] = decode_earlier_result(self._key, checked(result), self._options, is_scheduled)
         return success
 
@@ -424,7 +434,7 @@ class Once:
         """Raise `Deadlock`, or warn, if called from this key's own work."""
         for once, run, worker in ENCLOSING_RUNS.get():
             # A task inherits `ENCLOSING_RUNS` and can outlive a run in it. A run that has ended can't block us.
-            if not (self._is_same_work(once) and run.is_held):
+            if not (self._is_same_work(once) and run._is_in_use()):
                 continue
             if worker.id == Caller().id:
                 raise Deadlock(
@@ -441,7 +451,7 @@ class Once:
     def _add_to_enclosing_runs(self, run: Run) -> None:
         # Drop runs that are no longer held. Tasks inherit `ENCLOSING_RUNS`, so if each run started a task for the next
         # key, the last task would otherwise keep every run alive.
-        held = [(once, outer, worker) for once, outer, worker in ENCLOSING_RUNS.get() if outer.is_held]
+        held = [(once, outer, worker) for once, outer, worker in ENCLOSING_RUNS.get() if outer._is_in_use()]
         ENCLOSING_RUNS.set((*held, (self, run, Caller())))
 
     def _consumed(self, result: Any) -> Any:
@@ -479,11 +489,13 @@ class Once:
             try:
                 self._add_to_enclosing_runs(run)
                 work = prepare(run)
-                result: T = refuse_pending(self._consumed(run._attempt(work)))
+                result = refuse_pending(self._consumed(run._attempt(work)))
+                run._refuse_stopped_work()
             finally:
                 ENCLOSING_RUNS.set(outer_runs)
             run.finish(result)
-        return result
+        replayed: T = run._as_replayed(result)
+        return replayed
 
     async def _work_async(self, run: Run, prepare: Callable[[Run], Callable[[], Awaitable[T] | Future[T]]]) -> T:
         """Async version of `_work`."""
@@ -520,11 +532,19 @@ class Once:
                     raise error from failure
                 raise
         await run.finish_async(results[0])
-        return results[0]
+        replayed: T = run._as_replayed(results[0])
+        return replayed
 
     async def _attempt_async(self, run: Run, work: Callable[[], Any], cancellation: Cancellation) -> Any:
         """Call `work` and await its result. Runs in the work's own task."""
-        return await finished_result(run._attempt(work), cancellation, self._consumed)
+        from ._asyncio import ON_EXIT
+
+        # `SystemExit` propagates from this task straight out of the event loop, so our caller would never see it.
+        with run._failing_on_exit() as block:
+            ON_EXIT.set(block.replace_code)
+            result = await finished_result(run._attempt(work), cancellation, self._consumed)
+        run._refuse_stopped_work()
+        return result
 
 
 def schedule_as_texts(schedule: object, zone: object) -> tuple[str, str | None]:

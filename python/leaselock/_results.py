@@ -1,11 +1,12 @@
 """Converts the result of a `Once` to and from the JSON in its record.
 
-The first caller gets the work's return value, and later callers get the value decoded from the record. If the two
-differed, a program would behave differently on a retry, so we store a result only after checking that it round-trips.
-For types that JSON lacks, users supply their own conversions with the `encode` and `decode` options.
+Later callers get the value decoded from the record. If it differed from the first caller's, a program would behave
+differently on a retry. So we store a result only after checking that it round-trips, and give the first caller the
+decoded value too. For types that JSON lacks, users supply their own conversions with the `encode` and `decode` options.
+The first caller then keeps its own value.
 
 Few programs need a scheduled job's result. If it can't be stored, the job still succeeds, and later callers in the same
-period get None.
+period get an `Unstored`.
 
 The second half of this file, starting at `refuse_unstorable`, checks the work's return annotation before it runs.
 """
@@ -16,11 +17,12 @@ import functools
 import sys
 import types
 
-from ._arguments import DICTS, to_json
+from ._arguments import DICTS, NotJson, to_json
 from ._calls import from_json
 from ._leaselock import quoted
 from ._outcomes import describe
 from ._threads import WARNING, log
+from ._unstored import Unstored
 from .errors import ResultMissing
 
 TYPE_CHECKING = False
@@ -40,6 +42,10 @@ UNRESOLVED = (AttributeError, ImportError, LookupError, NameError, SyntaxError, 
 MAX_DEPTH = 8
 
 
+class RoundTripError(ValueError):
+    """A result would come back changed. The message names only types."""
+
+
 def encode_result(result: Any, options: Options) -> str:
     """Return the JSON text to record for `result`.
 
@@ -52,7 +58,7 @@ def encode_result(result: Any, options: Options) -> str:
     if encode is None:
         if restored == result:
             return written
-        raise ValueError("it would not come back equal, as when JSON turns tuples into lists and keys into strings")
+        raise RoundTripError("it would not come back equal, as when JSON turns tuples into lists and keys into strings")
 
     # `==` alone is too strict. Many classes, such as Django's responses, compare by identity, which also breaks
     # equality for a list or dataclass that contains one. So we also accept `restored` if it encodes to the same JSON as
@@ -61,9 +67,17 @@ def encode_result(result: Any, options: Options) -> str:
     is_same_kind = type(restored) is kind or kind.__eq__ is object.__eq__
     if (is_same_kind and _canonical(to_json(encode(restored))) == _canonical(written)) or restored == result:
         return written
-    raise ValueError(
+    raise RoundTripError(
         f"decode does not undo encode: it turns this {kind.__name__} into a different {type(restored).__name__}"
     )
+
+
+def reason_to_store(error: BaseException) -> str:
+    """Return the reason to record in place of a result, if `encode_result` has raised `error`."""
+    # Store only our own messages. Any other may quote the very secret that `encode` was meant to remove.
+    is_own = isinstance(error, (NotJson, RoundTripError))
+    fault = str(error) if is_own else f"its conversion raised {type(error).__name__}"
+    return f"{fault} (encode= and decode= store other types)"
 
 
 def decode_result(text: str, options: Options) -> Any:
@@ -75,8 +89,8 @@ def decode_result(text: str, options: Options) -> Any:
 def decode_earlier_result(key: str, text: str, options: Options, is_scheduled: bool) -> Any:
     """Like `decode_result`, but for a result recorded earlier, possibly by another version of the program.
 
-    If `decode` fails, raises `ResultMissing`, or for a scheduled job logs a warning and returns None. The caller would
-    mistake the original exception for a failure of the work, and might pay again under a new key.
+    If `decode` fails, raises `ResultMissing`, or for a scheduled job logs a warning and returns an `Unstored`. The
+    caller would mistake the original exception for a failure of the work, and might pay again under a new key.
     """
     try:
         return decode_result(text, options)
@@ -85,7 +99,7 @@ def decode_earlier_result(key: str, text: str, options: Options, is_scheduled: b
         if not is_scheduled:
             raise ResultMissing(message) from error
         log(WARNING, f"{message}: {describe(error)}")
-        return None
+        return Unstored(ResultMissing(message))
 
 
 def is_unstorable_result_error(error: BaseException, options: Options) -> bool:
@@ -97,18 +111,10 @@ def is_unstorable_result_error(error: BaseException, options: Options) -> bool:
     return isinstance(error, (TypeError, ValueError, RecursionError) if options.get("encode") is None else Exception)
 
 
-def warn_of_mistake(key: str, result: Any, error: BaseException, options: Options) -> None:
-    """Log a warning if a scheduled job's unstorable `result` looks like a mistake."""
-    import inspect
-
-    # `callable()` would be too broad: trained models and Flask responses are callable too.
-    if inspect.isroutine(result) or isinstance(result, functools.partial):
-        mistake = "it returned a function: are the parentheses of a call missing?"
-    elif options.get("encode") is not None:
-        mistake = f"encode or decode failed, so its result is not stored: {describe(error)}"
-    else:
-        return
+def warn_of_failed_encoding(key: str, error: BaseException) -> None:
+    """Log a warning that a scheduled job's `encode` or `decode` has raised `error`."""
     # Log instead of issuing a `RuntimeWarning`, which a warnings filter could turn into an error.
+    mistake = f"encode or decode failed, so its result is not stored: {describe(error)}"
     log(WARNING, f"{key}: the job counts as done, but {mistake}")
 
 

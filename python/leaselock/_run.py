@@ -11,13 +11,14 @@ from __future__ import annotations
 
 from . import _exit
 from ._arguments import to_text
-from ._caller import Place
+from ._caller import Caller, Place
 from ._calls import exception_for, from_json, outcome_of, outcome_of_async, wait, wait_async
-from ._lease import Leased
+from ._exit_code import ExitIsFailure
+from ._lease import Leased, _exception_in
 from ._leaselock import RunHandle, quoted
-from ._outcomes import describe, mark_for, message_of
+from ._outcomes import mark_for, message_of
 from ._public_names import created_by, keep_first_namespace, public
-from ._results import encode_result, is_unstorable_result_error, warn_of_mistake
+from ._results import encode_result, is_unstorable_result_error, reason_to_store, warn_of_failed_encoding
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from typing import Any, Callable, Coroutine, TypeVar
 
     from ._base_store import BaseStore
+    from ._lease import Progress
     from ._lease_options import Options
     from ._leaselock import Call, Failure
     from ._objects import Fence, Objects
@@ -77,17 +79,47 @@ class Run(Leased):
     """One attempt at work that should run only once. Returned by `Once.start`.
 
     Do the work, then call `finish` or `fail`. If you discard the `Run` instead,
-    the next caller runs the work again.
+    the next caller runs the work again. Leaving a `with run:` block without
+    calling `finish`, `fail` or `abandon` raises `RuntimeError`.
     """
 
-    __slots__ = ("_handle", "_options", "_output")
+    __slots__ = ("_exit_is_failure", "_handle", "_options", "_output", "_stored", "_was_told_to_stop", "_worker")
 
-    def __init__(self, handle: RunHandle, store: BaseStore, options: Options) -> None:
+    def __init__(
+        self, handle: RunHandle, store: BaseStore, options: Options, exit_is_failure: ExitIsFailure | None = None
+    ) -> None:
         super().__init__(handle.lease, store, [handle.key])
         self._handle = handle
         self._options = options
         #: With `keep_output`, the message of the exception that ended the work.
         self._output: str | None = None
+        #: The result's JSON, unless it has turned out that the store doesn't have it.
+        self._stored: str | None = None
+        #: The thread or greenlet on which `_attempt` called the work.
+        self._worker: object = None
+        self._was_told_to_stop = False
+        self._exit_is_failure = exit_is_failure or ExitIsFailure(f"the work of {quoted(handle.key)}")
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the lease is still held, as for `Guard.is_held`.
+
+        If the work of `Once.run` or `Each.run` gets False on its own thread, it
+        isn't recorded as done. So ask before a step, not after the last one.
+        """
+        is_held = self._lease.is_held
+        # A callback or a monitoring thread can ask at any time, even while a payment is completing.
+        if not is_held and Caller().thread == self._worker:
+            self._was_told_to_stop = True
+        return is_held
+
+    def check(self) -> None:
+        """Raise `Lost` unless `is_held` is true.
+
+        This sends no request, so you can call it before each step of your work.
+        """
+        if not self.is_held:
+            raise exception_for(self._lease.not_held())
 
     @property
     def period(self) -> Period | None:
@@ -155,7 +187,7 @@ class Run(Leased):
         """
         from ._objects import Fence, destination_of_fence
 
-        self.check()
+        Leased.check(self)  # Unlike `Run.check`, this isn't a question by the work.
         return Fence(self._handle.fence(destination_of_fence(self._store, objects, headers, metadata)))
 
     def finish(self, result: Any) -> None:
@@ -213,8 +245,24 @@ class Run(Leased):
 
     def _attempt(self, work: Callable[[], T]) -> T:
         """Count an attempt and call `work`. Python can't raise a cancellation between these two steps."""
+        self._worker = Caller().thread
         self._handle.has_begun = True
         return work()
+
+    def _failing_on_exit(self) -> ExitIsFailure:
+        """Return a context manager for work whose `SystemExit` doesn't pass through a `with run:` block."""
+        return self._exit_is_failure
+
+    def _refuse_stopped_work(self) -> None:
+        """Raise `Lost` if the work was told to stop, because it may have returned early."""
+        if self._was_told_to_stop:
+            raise exception_for(self._lease.not_held())
+
+    def _as_replayed(self, result: Any) -> Any:
+        """Return the value that the caller gets after `finish(result)`. See `_results.py`."""
+        if self._stored is None or self._options.get("encode") is not None:
+            return result
+        return from_json(self._stored)
 
     def _record(self, result: Any) -> BaseException | None:
         """Start recording the success.
@@ -227,10 +275,11 @@ class Run(Leased):
         if self._store._is_real():
             _exit.RECORDINGS[self._handle] = None
         try:
-            if self._handle.finish(has_result=True, text=encode_result(result, self._options)):
+            self._stored = encode_result(result, self._options)
+            if self._handle.finish(has_result=True, text=self._stored):
                 return None
         except BaseException as error:
-            self._handle.finish(has_result=False, text=f"{describe(error)} (encode= and decode= store other types)")
+            self._handle.finish(has_result=False, text=reason_to_store(error))
             return error
         raise exception_for(self._lease.not_held())  # Another thread ended the run in the meantime.
 
@@ -249,13 +298,15 @@ class Run(Leased):
         if failure is None:
             return
 
+        self._stored = None
         is_result_missing = failure.kind == "result_missing"
         # A scheduled job succeeds even if its result wasn't stored.
         if is_result_missing and self.period is not None:
             if encoding_error is None:
                 return
             if is_unstorable_result_error(encoding_error, self._options):
-                warn_of_mistake(self.key, result, encoding_error, self._options)
+                if self._options.get("encode") is not None:
+                    warn_of_failed_encoding(self.name, encoding_error)
                 return
 
         # Attach the result to the exception. It may be the only copy of something like a receipt.
@@ -286,20 +337,37 @@ class Run(Leased):
         if self._options.get("keep_output") and self._output is None and (message := message_of(exception)):
             self._output = f"{type(exception).__name__}: {message}"
 
-    def _exit_block(self, raised: bool) -> Call[None]:
-        # End the run before warning, because a warnings filter may turn the warning into an exception.
+    def _exit(self, progress: Progress, arguments: tuple[Any, ...]) -> None:
         is_unfinished = not self._lease.is_given_up
+        super()._exit(progress, arguments)
+        if is_unfinished:
+            self._refuse_silent_end(_exception_in(arguments))
+
+    def _aexit(self, progress: Progress, arguments: tuple[Any, ...]) -> Coroutine[Any, Any, None]:
+        is_unfinished = not self._lease.is_given_up
+        release = super()._aexit(progress, arguments)
+
+        async def release_and_refuse() -> None:
+            await release
+            self._refuse_silent_end(_exception_in(arguments))
+
+        return release_and_refuse() if is_unfinished else release
+
+    def _refuse_silent_end(self, exception: object) -> None:
+        """Called after a block that didn't end its run. Makes sure that the program doesn't report success."""
+        if isinstance(exception, SystemExit):
+            self._exit_is_failure.replace_code(exception)
+        # We can't record a success instead, because `return` and `break` can also end a block early.
+        if exception is None:
+            raise RuntimeError(
+                f"the with block did not record success for {quoted(self.name)}, so the work will run again: "
+                "call finish(result) in the block, or abandon() if that is what you want"
+            )
+
+    def _exit_block(self, raised: bool) -> Call[None]:
         call = self._end(failure=None, quietly=raised)
         if self._is_in_block:
             self._remove_from_held()
-        if is_unfinished and not raised:
-            import warnings
-
-            message = (
-                f"the with block did not record success for {quoted(self.key)}, so the work will run again: "
-                "call finish(result) in the block, or abandon() if that is what you want"
-            )
-            warnings.warn(message, RuntimeWarning, stacklevel=3)
         return call
 
     def _abandon(self) -> None:

@@ -1,8 +1,8 @@
 """Checks that the work under a lock or key has really finished when its function returns.
 
-A function can return before its work is done: it may return a future or a generator, or catch a cancellation and give
-up. Recording that as a success would skip the work forever. We wait for the remaining work where we can, and raise an
-exception where we can't.
+A function can return before its work is done: it may return a future, a generator or an uncalled function, or catch a
+cancellation and give up. Recording that as a success would skip the work forever. We wait for the remaining work where
+we can, and raise an exception where we can't.
 """
 
 from __future__ import annotations
@@ -89,6 +89,11 @@ def refuse_pending(result: T) -> T:
         raise TypeError(
             "the work returned something that has yet to be awaited, so it does not count as done: "
             "wait for it inside the work, or use run_async"
+        )
+    if _is_function(result):
+        raise TypeError(
+            "the work returned a function that it has not called, so it does not count as done: "
+            "call the function inside the work, or return nothing"
         )
 
     # Examine everything. A sample could miss a failed future, which would then be recorded as a success.
@@ -219,6 +224,17 @@ def _is_thread_future(value: Any) -> bool:
 
 def _is_future(value: Any) -> bool:
     return _is_thread_future(value) or hasattr(type(value), "_asyncio_future_blocking")
+
+
+def _is_function(value: Any) -> bool:
+    """Return True for a function or method. Other callables, such as models and Flask responses, are results."""
+    if not callable(value):
+        return False
+
+    import functools
+    import inspect
+
+    return inspect.isroutine(value) or isinstance(value, functools.partial)
 
 
 def _is_plain_data(value: Any) -> bool:

@@ -305,7 +305,7 @@ async def in_task(item):
 def test_exit_with_0_in_the_work_is_no_success_of_the_program(shared_url, call):
     ended = run_program(shared_url, "sys.exit(0)", CALLS[call])
     assert ended.returncode == 1
-    assert "sys.exit has ended the batch 'job' before it was complete" in ended.stderr
+    assert ('the work of "k"' if call == "under a key" else "the batch 'job'") in ended.stderr
     assert leaselock.open(shared_url).each("job").inspect()["succeeded"] == 0
 
 

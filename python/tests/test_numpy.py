@@ -40,8 +40,8 @@ def store():
 
 @pytest.mark.parametrize(("value", "plain"), PLAIN_VALUES, ids=repr)
 def test_scalar_is_stored_as_the_plain_value_that_it_equals(store, value, plain):
-    assert store.once("blocking").run(declared_to_return(value)) is value
-    assert asyncio.run(store.once("asyncio").run_async(asyncio.sleep, 0, value)) is value
+    assert store.once("blocking").run(declared_to_return(value)) == plain
+    assert repr(asyncio.run(store.once("asyncio").run_async(asyncio.sleep, 0, value))) == repr(plain)
     for key in ["blocking", "asyncio"]:
         assert repr(store.once(key).run(never)) == repr(plain)
 

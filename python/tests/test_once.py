@@ -1,11 +1,11 @@
 """`once` work isn't repeated, skipped or mistaken for other work."""
 
 import asyncio
+import collections
 import contextlib
 import dataclasses
 import datetime
 import enum
-import functools
 import inspect
 import pickle
 import threading
@@ -103,11 +103,11 @@ def test_scheduled_job_succeeds_although_its_result_cannot_be_stored(kind):
     for call in forms:
         job = scheduled_job()
         assert call(job) is value
-        assert call(job) is None
+        assert isinstance(call(job), leaselock.Unstored)
 
     job = scheduled_job()
     job.start().finish(value)
-    assert job.start()["result"] is None
+    assert isinstance(job.start()["result"], leaselock.Unstored)
 
 
 @pytest.mark.parametrize(
@@ -116,7 +116,7 @@ def test_scheduled_job_succeeds_although_its_result_cannot_be_stored(kind):
 def test_missing_result_of_a_scheduled_job_is_not_decoded(encode):
     job = scheduled_job(encode=encode, decode=Decimal)
     assert job.run(Decimal, 7) == 7
-    assert job.run(never) is None
+    assert isinstance(job.run(never), leaselock.Unstored)
 
 
 def test_only_work_without_a_schedule_warns_of_a_missing_result(store, caplog):
@@ -132,12 +132,48 @@ def test_only_work_without_a_schedule_warns_of_a_missing_result(store, caplog):
     assert "quiet-job" not in caplog.text
 
 
-@pytest.mark.filterwarnings("error::RuntimeWarning")
-@pytest.mark.parametrize("function", [never, print, Future().result, functools.partial(never)], ids=type)
-def test_scheduled_job_warns_if_it_returns_a_function(function, caplog):
-    assert scheduled_job().run(lambda: function) is function
-    assert asyncio.run(scheduled_job().run_async(asyncio.sleep, 0, function)) is function
-    assert caplog.text.count("report: the job counts as done, but it returned a function") == 2
+def test_missing_result_of_a_scheduled_job_raises_on_use_but_can_be_passed_around(store):
+    job = scheduled_job()
+    job.run(Decimal, "1.08")
+    rate = job.run(never)
+
+    uses = [bool, str, float, len, list, hash, "{:.2f}".format, lambda it: it == 1, lambda it: it < 1]
+    uses += [lambda it: 100 * it, lambda it: Decimal(1) + it, lambda it: it["eur"], lambda it: it.quantize(1)]
+    for use in uses:
+        with pytest.raises(leaselock.ResultMissing):
+            use(rate)
+
+    assert repr(pickle.loads(pickle.dumps(rate))) == repr(rate)
+    assert store.each("jobs").run(["a"], lambda _: job.run(never))["done"] == 1
+
+
+@pytest.mark.parametrize("in_asyncio", [False, True])
+def test_first_caller_gets_what_a_later_one_would(store, in_asyncio):
+    class Status(enum.StrEnum):
+        PAID = "paid"
+
+    value = {"status": Status.PAID, "counts": collections.Counter(a=1)}
+    for once in store.once("x"), scheduled_job():
+        first = asyncio.run(once.run_async(asyncio.sleep, 0, value)) if in_asyncio else once.run(lambda: value)
+        assert repr(first) == repr(once.run(never)) == "{'status': 'paid', 'counts': {'a': 1}}"
+
+
+@pytest.mark.parametrize("failing", ["encode", "decode", "serializer"])
+def test_message_of_a_failed_conversion_is_not_stored(store, failing):
+    def leak(*_):
+        raise ValueError("pi_SECRET42")
+
+    class Leaky(dict):
+        items = leak
+
+    codec = {} if failing == "serializer" else {"encode": str, "decode": str, failing: leak}
+    once = store.once("x", **codec)
+    with pytest.raises(leaselock.ResultMissing) as first:
+        once.run(Leaky, id=1)
+
+    assert "SECRET" in str(first.value.__cause__)
+    reason = once.inspect()["done"]["result_missing"]
+    assert "ValueError" in reason and "SECRET" not in reason
 
 
 def test_scheduled_job_warns_if_its_encoder_fails(caplog):
@@ -156,7 +192,7 @@ def test_scheduled_job_does_not_take_a_cancellation_for_a_result_that_cannot_be_
     for job in [scheduled_job(), scheduled_job(encode=Interrupting.items, decode=dict)]:
         with pytest.raises(KeyboardInterrupt):
             job.run(Interrupting, exception=KeyboardInterrupt)
-        assert job.run(never) is None
+        assert isinstance(job.run(never), leaselock.Unstored)
 
     with pytest.raises(leaselock.ResultMissing) as raised:
         scheduled_job().run(Interrupting, exception=Cancelled)
@@ -168,7 +204,7 @@ STORABLE = [None, True, 1.0, -0.0, 0.1 + 0.2, 1e300, 5e-324, 2**64 - 1, -(2**63)
 
 @pytest.mark.parametrize("value", [*STORABLE, {"b": [{"z": '\\" ä\n', "y": 1.0}], "10": {}, "9": 0}], ids=type)
 def test_stored_result_comes_back_equal(store, value):
-    assert store.once("x").run(lambda: value) is value
+    assert repr(store.once("x").run(lambda: value)) == repr(value)
     later = store.once("x").run(never)
     # Unlike `==`, `repr` distinguishes key order, 1 from 1.0, and the sign of zero.
     assert repr(later) == repr(value)
@@ -203,7 +239,7 @@ def test_result_that_a_new_decoder_refuses_is_missing_and_not_a_failure_of_the_w
 def test_scheduled_job_only_warns_of_a_result_that_a_new_decoder_refuses(store, caplog):
     store.once_per("job", "3650d", timezone="UTC").run(lambda: {"id": 7})
     job = store.once_per("job", "3650d", timezone="UTC", encode=str, decode=lambda receipt: receipt["amount"])
-    assert job.run(never) is None
+    assert isinstance(job.run(never), leaselock.Unstored)
     assert "cannot be decoded" in caplog.text
 
 
@@ -430,7 +466,7 @@ def test_work_that_returns_after_a_break_is_done(store):
     @store.once("x", ttl=SHORT_TTL)
     def pay(guard):
         store.once("x").break_lease(expect=guard.token)
-        eventually("the run hears of it", lambda: not guard.is_held)
+        eventually("the run hears of it", lambda: guard.loss)
         return "receipt"
 
     assert pay() == store.once("x").run(never) == "receipt"
@@ -441,7 +477,7 @@ def test_work_that_outlives_its_lease_is_done_unless_another_run_came_first(stor
     # correctly, never run the work.
     @store.once("x", max_hold=4)
     def pay(guard):
-        eventually("the lease has ended", lambda: not guard.is_held)
+        eventually("the lease has ended", lambda: guard.loss)
         return "receipt"
 
     assert pay() == store.once("x", timeout=0).run(never) == "receipt"
@@ -640,11 +676,11 @@ def test_task_of_the_work_that_waits_for_its_key_is_warned(store):
         asyncio.run(once.run_async(work))
 
 
-@pytest.mark.filterwarnings("ignore:the with block did not record")
 def test_keys_are_listed(store):
     store.once("payments/1").run(lambda: 1)
-    with store.once("payments/2").start(), store.lock("payments/3"):
+    with store.once("payments/2").start() as run, store.lock("payments/3"):
         found = {info["name"]: info["state"] for info in store.list_once("payments/")}
+        run.abandon()
     assert found == {"payments/1": "done", "payments/2": "held"}
 
 
@@ -712,17 +748,36 @@ def test_fence_of_a_run_refuses_an_earlier_attempt(store):
         second.fence()
 
 
-def test_block_around_start_says_what_it_has_not_done(store):
-    once = store.once("x")
-    with pytest.warns(RuntimeWarning, match="will run again: call finish") as warned:
-        with once.start():
-            pass
-    assert warned[0].filename == __file__
+def test_earlier_success_is_falsy(store):
+    charges = []
+    for _ in range(2):
+        if run := store.once("x").start():
+            charges.append(1)
+            run.finish("receipt")
+    assert charges == [1]
+    assert not asyncio.run(store.once("x").start_async())
 
-    with warnings.catch_warnings():
-        warnings.simplefilter("error", RuntimeWarning)
-        with once.start() as run:
-            run.finish(7)
+
+def test_block_around_start_says_what_it_has_not_done(store):
+    once = store.once("x", timeout=0)
+
+    async def leave():
+        async with await once.start_async():
+            pass
+
+    with pytest.raises(RuntimeError), once.start():
+        pass
+    with pytest.raises(RuntimeError):
+        asyncio.run(leave())
+    with pytest.raises(KeyError), once.start():
+        raise KeyError
+
+    with once.start() as run:
+        run.abandon()
+    with once.start() as run:
+        run.fail("declined")
+    with once.start() as run:
+        run.finish(7)
 
     async def enter():
         async with await once.start_async():
