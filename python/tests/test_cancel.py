@@ -42,7 +42,7 @@ def enter(context):
 
 def waits(store, stack):
     """Returns calls that block forever, because what they wait for is held until `stack` closes."""
-    stack.enter_context(store.once("once", ttl=LONG).start())
+    stack.callback(store.once("once", ttl=LONG).start().abandon)
     stack.enter_context(store.lock("lock", ttl=LONG))
     stack.enter_context(store.write_lock("rw", ttl=LONG))
     stack.enter_context(store.semaphore("semaphore", 1, ttl=LONG))

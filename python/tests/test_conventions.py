@@ -84,9 +84,8 @@ def test_timeout_names_the_holder(store, acquire):
             assert str(error) == str(raised.value)
 
 
-@pytest.mark.filterwarnings("ignore:the with block did not record")
 def test_timeout_of_once_names_the_runner(store):
-    with store.once("x", owner="me").start(), pytest.raises(leaselock.Timeout) as raised:
+    with pytest.raises(leaselock.Timeout) as raised, store.once("x", owner="me").start():
         store.once("x", timeout=0).start()
     assert raised.value.holder["owner"]["label"] == "me"
 

@@ -56,6 +56,7 @@ CREATED_BY = {
     "Run": "store.once(",
     "ScheduledRun": "store.once_per(",
     "Store": "leaselock.open(",
+    "Unstored": "store.once_per",
 }
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import copy
 import subprocess
 import sys
 import textwrap
@@ -114,8 +115,9 @@ def test_request_to_stop_is_no_failure(store, block, error, expected):
         block(store.lock("x"), error)
     assert last_outcome(store.lock("x")) == expected
 
+    # Use a copy, because a run replaces an exit code of 0.
     with pytest.raises(type(error)):
-        block(store.once("o").start(), error)
+        block(store.once("o").start(), copy.copy(error))
     assert last_outcome(store.once("o")) == expected
 
 
