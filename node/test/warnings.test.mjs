@@ -49,26 +49,11 @@ test("a scheduled job warns of a result that is not stored only if that looks li
   const job = (key, codec) => store.oncePer(key, "3650d", { timezone: "UTC", ...codec });
 
   await job("date").run(() => new Date());
-  await assert.rejects(store.once("unscheduled").run(() => Date.now));
-  assert.equal(await job("function").run(() => Date.now), Date.now);
+  await assert.rejects(store.once("unscheduled").run(() => new Date()));
   assert.equal(await job("codec", { encode: () => assert.fail("no date"), decode: String }).run(() => 7), 7);
 
-  await until(() => warnings.length >= 2);
-  assert.match(warnings[0], /^LeaselockWarning LEASELOCK_RESULT: function: .*parentheses/);
-  assert.match(warnings[1], /^LeaselockWarning LEASELOCK_RESULT: codec: .*encode failed.*no date/);
-});
-
-test("a batch whose work returns functions says so once", async (t) => {
-  const warnings = collectWarnings(t);
-  const store = open("memory:///");
-
-  await store.each("fine").run(["a"], () => 1);
-  await store.each("mail").run(["a", "b", "c"], () => Date.now);
-  await store.each("last").run(["a"], () => Date.now);
-
-  await until(() => warnings.length >= 2);
-  assert.match(warnings[0], /^LeaselockWarning LEASELOCK_RESULT: mail\/[abc]: .*parentheses/);
-  assert.match(warnings[1], /^LeaselockWarning LEASELOCK_RESULT: last\/a: /);
+  await until(() => warnings.length >= 1);
+  assert.match(warnings[0], /^LeaselockWarning LEASELOCK_RESULT: codec: .*encode failed.*no date/);
 });
 
 test("a call that is skipped for the success of another schedule says so", async (t) => {

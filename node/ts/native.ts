@@ -136,7 +136,7 @@ interface Addon {
   };
   Once: new (store: NativeStore, key: string, options: string) => NativeOnce;
   recordResult(guard: NativeGuard, result: string): NativeCall<void>;
-  recordWithoutResult(guard: NativeGuard, reason: string): NativeCall<void>;
+  recordWithoutResult(guard: NativeGuard, reason: string): NativeCall<never>;
   mergeReports(reports: string[]): string;
   Each: new (store: NativeStore, prefix: string, options: string) => NativeEach;
   Election: new (store: NativeStore, name: string, options: string) => NativeElection;

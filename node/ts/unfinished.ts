@@ -6,7 +6,8 @@
 // A false positive causes finished work to be repeated. So anything that's merely open, such as a file, a connection or
 // an unread response body, counts as an ordinary result.
 
-import { isGeneratorObject } from "node:util/types";
+import { Readable } from "node:stream";
+import { isGeneratorObject, isProxy } from "node:util/types";
 
 type Members = Record<string, unknown>;
 
@@ -41,6 +42,20 @@ export function describeUnfinished(value: object): string | undefined {
     return "a stream that has not ended: await pipeline() or finished() from node:stream/promises in the work";
   }
   return undefined;
+}
+
+/** Returns true for a function that is nothing else. Classes and callable objects, such as models, are results. */
+export function isPlainFunction(value: unknown): boolean {
+  if (typeof value !== "function" || isProxy(value) || Object.keys(value).length > 0) return false;
+  const isClass = /^class\b/.test(Function.prototype.toString.call(value));
+  return !isClass && /^(Async)?(Generator)?Function$/.test(value.constructor.name);
+}
+
+/** Returns true for a web stream that no one has read from or cancelled. */
+export function isUnreadWebStream(value: unknown): boolean {
+  if (typeof value !== "object" || Object.prototype.toString.call(value) !== "[object ReadableStream]") return false;
+  // This accepts web streams too, although its types don't say so.
+  return !Readable.isDisturbed(value as Readable);
 }
 
 /**

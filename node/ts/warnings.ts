@@ -9,15 +9,6 @@ export function warn(message: string, code: string): void {
   process.emitWarning(message, { type: "LeaselockWarning", code });
 }
 
-/**
- * Warns that the work returned a function. Used when no caller receives the result, since nothing else would reveal
- * that the function was never called.
- */
-export function warnOfReturnedFunction(key: string): void {
-  const message = `${key}: the work counts as done, but it returned a function: are the parentheses of a call missing?`;
-  warn(message, "LEASELOCK_RESULT");
-}
-
 /** Emits any warnings collected since the last call, and returns whether there were any. */
 export function emitWarnings(): boolean {
   const warnings = native.takeWarnings();

@@ -133,7 +133,7 @@ hazard("a warning is printed once, even if the program exits at its first chance
   // Deno can delay the next tick until after several addon callbacks, so it may exit before printing the warning.
   for (const exits of runtime === "deno" ? [false] : [false, true]) {
     const scene = start(missPeriods, { input: exits });
-    await scene.ends();
+    await scene.ends(exits ? 1 : 0);
     assert.equal(scene.output.match(/no success in the 2 periods/g)?.length, 1, scene.output);
   }
 });
@@ -227,7 +227,8 @@ hazard("a provider that fails gives an error, and does not end the process", asy
 // --- exits
 
 const exits = {
-  "process.exit(0)": 0,
+  // The work of `once` is unfinished, so the process fails.
+  "process.exit(0)": 1,
   "process.exit(1)": 1,
   SIGTERM: "SIGTERM",
   "an uncaught exception": 1,
