@@ -96,7 +96,8 @@ test("an abort begins no more items, and waits for those in progress", async () 
   let ended = 0;
   const work = async (item, { signal, check }) => {
     if (begun.push(item) === 2) controller.abort();
-    await aborted(signal);
+    // Work that read `aborted` would count as stopped.
+    await until(() => signal.reason);
     await setTimeout(20);
     ended++;
     if (item === begun[0]) check();

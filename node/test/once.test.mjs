@@ -290,7 +290,7 @@ test("plain data of any realm comes back, without what is undefined", async () =
   ];
 
   for (const [index, [result, stored]] of cases.entries()) {
-    assert.equal(await store.once(`a/${index}`).run(() => result), result ?? null);
+    assert.deepEqual(await store.once(`a/${index}`).run(() => result), stored);
     assert.deepEqual(await store.once(`a/${index}`).run(never), stored);
   }
 });
@@ -306,6 +306,17 @@ test("a result comes back with its members in their order, also from another pro
   for (const store of [one, other]) {
     assert.equal(JSON.stringify(await store.once("plain").run(never)), JSON.stringify(result));
     assert.deepEqual([...(await store.once("coded", codec).run(never))], Object.entries(result));
+  }
+});
+
+test("the first caller gets what a later one would", async (t) => {
+  const { store } = fakeStore(t);
+  const rows = Object.assign([undefined], { count: 1 });
+  const result = Object.assign(Object.create(null), { rows, note: undefined, [Symbol.iterator]: 1 });
+
+  for (const once of [store.once("a"), store.oncePer("b", DECADE, { timezone: "UTC" })]) {
+    assert.deepEqual(await once.run(() => result), { rows: [null] });
+    assert.deepEqual(await once.run(never), { rows: [null] });
   }
 });
 
@@ -554,7 +565,7 @@ test("a scheduled job succeeds with a result that cannot be stored, and later ca
     date: new Date(),
     member: { rows: [1n] },
     number: Number.NaN,
-    function: never,
+    method: { never },
     cycle,
     large: "a".repeat(100_000),
     deep: JSON.parse("[".repeat(190) + "]".repeat(190)),

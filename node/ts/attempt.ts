@@ -2,7 +2,7 @@
 //
 // - If the work returns, it's recorded as done, even after an abort or a lost lease. Otherwise the next caller would
 //   repeat it, and might charge a card twice, for example.
-// - If the work throws, it isn't recorded as done, and its key is released immediately.
+// - If the work throws, or its guard told it to stop, it isn't recorded as done, and its key is released immediately.
 
 import { checkBoolean, checkCount, checkDuration } from "./arguments.js";
 import { type Guard, guardOf } from "./guard.js";
@@ -11,9 +11,16 @@ import { Lease } from "./lease.js";
 import { type NativeAttempt, type NativeStore, native } from "./native.js";
 import { runAsHolder, type Target } from "./nesting.js";
 import { LEASE_OPTIONS, type LeaseOptions } from "./options.js";
+import { Questions } from "./questions.js";
 import { finishAttempt } from "./work.js";
 
-/** The guard for one attempt at run-once work. It holds the key's lock. */
+/**
+ * The guard for one attempt at run-once work. It holds the key's lock.
+ *
+ * If `isHeld` or `check()` tells the work to stop, the work isn't recorded as done, even if it returns. So ask before a
+ * step, not after the last one. In `each` and `oncePer`, the same goes for `signal.aborted`, also if a package reads it
+ * for the work.
+ */
 export interface Run extends Guard {
   /**
    * The work's key, which is the same for every attempt. Pass it to a payment provider as the idempotency key.
@@ -98,22 +105,48 @@ export class Attempt {
   readonly #target: Target;
   readonly #lease: Lease;
   readonly #run: Run;
+  readonly #questions: Questions;
+  /** Whether this is a batch's item or a scheduled run. The work of a plain `once` is often a payment. */
+  readonly #isJob: boolean;
 
-  constructor({ guard, details }: NativeAttempt, store: NativeStore, signal: AbortSignal | undefined) {
+  constructor({ guard, details }: NativeAttempt, store: NativeStore, signal: AbortSignal | undefined, isJob: boolean) {
+    this.#isJob = isJob;
+    // A payment must not be repeated because a later request to some service has read the signal.
+    this.#questions = new Questions(isJob);
     const members = fromJson<Omit<Run, keyof Guard>>(details);
     this.#store = store;
     this.#target = { kind: "key", names: new Set([members.key]), stores: [store] };
-    this.#lease = new Lease(guard, members.key, [store], signal);
+    this.#lease = new Lease(guard, members.key, [store], signal, this.#questions);
     this.#run = Object.assign(guardOf(this.#lease), members);
+    Object.defineProperties(this.#run, {
+      isHeld: { get: () => this.#isHeld() },
+      check: { value: () => this.#check() },
+    });
   }
 
-  get key(): string {
-    return this.#run.key;
+  #isHeld(): boolean {
+    const { isHeld } = this.#lease;
+    if (!isHeld) this.#questions.onGuardSaidStop();
+    return isHeld;
+  }
+
+  #check(): void {
+    try {
+      this.#lease.check();
+    } catch (reason) {
+      this.#questions.onGuardSaidStop();
+      throw reason;
+    }
   }
 
   /** Like `Lease.perform`. If this returns, the caller must record the success. */
   async perform<T>(work: (run: Run) => T | PromiseLike<T>, keepsOutput: boolean): Promise<T> {
-    const finish = () => finishAttempt(work(this.#run));
+    const finish = async () => {
+      const result = await this.#questions.runAsWork(() => finishAttempt(work(this.#run), this.#isJob));
+      // The work may have returned early.
+      if (this.#questions.wasToldToStop) this.#lease.check();
+      return result;
+    };
     const onError = keepsOutput ? (error: unknown) => this.#keepOutput(error) : undefined;
     return await this.#lease.perform(() => runAsHolder(this.#target, this.#lease, finish), onError);
   }
@@ -132,7 +165,7 @@ export class Attempt {
   }
 
   /** Records the success and the reason its result can't be stored, then rejects with a `ResultMissingError`. */
-  async recordWithoutResult(reason: string): Promise<void> {
-    await this.#lease.end(() => native.recordWithoutResult(this.#lease.native, reason));
+  async recordWithoutResult(reason: string): Promise<never> {
+    return await this.#lease.end(() => native.recordWithoutResult(this.#lease.native, reason));
   }
 }

@@ -8,11 +8,11 @@ import { ATTEMPT_OPTIONS, Attempt, type AttemptOptions, type Run } from "./attem
 import { call, onAbort } from "./call.js";
 import { callAddon, LeaselockError, LostError, register } from "./errors.js";
 import { escape as escapeItem } from "./escape.js";
+import { failIfExitDuring } from "./exit.js";
 import { fromJson, type Owner } from "./info.js";
 import { type NativeBatch, type NativeEach, type NativeStore, native } from "./native.js";
 import { type Target, waitFor } from "./nesting.js";
 import { optionsJson } from "./options.js";
-import { warnOfReturnedFunction } from "./warnings.js";
 import { checkWork } from "./work.js";
 
 /** Identifies one piece of work in a batch. Must be a non-empty string or an integer. */
@@ -53,8 +53,6 @@ export interface BatchOptions {
   /**
    * Cancels the call. After an abort, no more items start, and `run.signal` tells running items to stop. The call waits
    * for those items, then rejects with the signal's reason.
-   *
-   * Work that stops early must throw, because an item counts as done whenever its work returns.
    */
   signal?: AbortSignal | undefined;
 }
@@ -144,8 +142,9 @@ export class Each {
    *
    * Pass the same items in every worker. Items with the same string form count as one.
    *
-   * Each item follows the rules of `Once.run`: a crash can cause it to run again, and work that stops early must throw.
-   * However, the work's result isn't stored. If the work throws for one item, the other items continue.
+   * Each item follows the rules of `Once.run`, so a crash can cause it to run again. However, the work's result isn't
+   * stored, and an unread `ReadableStream` counts as unfinished. If the work throws for one item, the other items
+   * continue.
    *
    * @throws {ItemsFailedError} The batch gave up on some items, or reached `maxFailures`.
    * @throws {UnavailableError} The store kept failing for too long. Call `run` again to resume.
@@ -173,7 +172,9 @@ export class Each {
 
     const workOn = (text: string, run: Run) => work(byText.get(text) as T, run);
     const team = new Team(this.#store, target, workOn, signal, this.#keepsOutput);
-    const { failures, ...counts } = await team.run(batches);
+    const { failures, ...counts } = await failIfExitDuring(`the batch ${JSON.stringify(this.prefix)}`, () =>
+      team.run(batches),
+    );
     const report = {
       ...counts,
       failures: failures.map((failure) => ({ ...failure, item: byText.get(failure.item) as T })),
@@ -256,7 +257,6 @@ class Team {
   readonly #claiming = new AbortController();
   /** The last error thrown by each item's work. */
   readonly #errors = new Map<string, unknown>();
-  #hasWarned = false;
 
   constructor(
     store: NativeStore,
@@ -311,14 +311,9 @@ class Team {
       });
       if (typeof claim === "string") return claim;
 
-      const current = new Attempt(claim.attempt, this.#store, this.#signal);
+      const current = new Attempt(claim.attempt, this.#store, this.#signal, true);
       try {
-        const result = await current.perform((run) => this.#work(claim.item, run), this.#keepsOutput);
-        // Warn only once. This mistake usually affects every item, so a warning per item would flood the log.
-        if (typeof result === "function" && !this.#hasWarned) {
-          this.#hasWarned = true;
-          warnOfReturnedFunction(current.key);
-        }
+        await current.perform((run) => this.#work(claim.item, run), this.#keepsOutput);
       } catch (error) {
         this.#errors.set(claim.item, error);
         continue;

@@ -4,6 +4,7 @@ import { AsyncResource } from "node:async_hooks";
 import { call, onAbort } from "./call.js";
 import { callAddon, fromNative, LostError } from "./errors.js";
 import type { NativeCall, NativeGuard, NativeStore } from "./native.js";
+import { type Questions, runAsListener } from "./questions.js";
 import { track, untrack } from "./unreleased.js";
 
 export class Lease {
@@ -14,6 +15,8 @@ export class Lease {
    */
   readonly stores: readonly NativeStore[];
   readonly #caller: AbortSignal | undefined;
+  /** Only set for the lease of run-once work. */
+  readonly #questions: Questions | undefined;
 
   /** Created on first use, because the signal requires watching the lease. */
   #controller: AbortController | undefined;
@@ -25,17 +28,25 @@ export class Lease {
   /** Why the work must stop. The first reason wins. */
   #stop: { reason: unknown } | undefined;
   #stopListeningToCaller = () => {};
+  #hasAbortedSignal = false;
 
   readonly #requests = new Set<Promise<void>>();
   #ending: Promise<unknown> | undefined;
   #isWorking = false;
   #hasReportedLoss = false;
 
-  constructor(native: NativeGuard, name: string, stores: readonly NativeStore[], caller: AbortSignal | undefined) {
+  constructor(
+    native: NativeGuard,
+    name: string,
+    stores: readonly NativeStore[],
+    caller: AbortSignal | undefined,
+    questions?: Questions,
+  ) {
     this.native = native;
     this.name = name;
     this.stores = stores;
     this.#caller = caller;
+    this.#questions = questions;
     track(this);
   }
 
@@ -56,18 +67,32 @@ export class Lease {
     const { signal } = this.#controller;
     if (this.#refresh()) return signal;
 
-    // Callbacks can't run while the event loop is blocked or the process is frozen, so check the clock on every access
-    // to the signal's state.
-    Object.defineProperties(signal, {
-      aborted: { get: () => this.#refresh() !== undefined, configurable: true },
-      reason: { get: () => this.#refresh()?.reason, configurable: true },
-      throwIfAborted: { value: () => this.check() },
-    });
-
+    this.#interceptReads(signal);
     const refresh = () => this.refresh();
     call(() => this.native.ended(), { isWeak: true }).then(refresh, refresh);
     this.#stopListeningToCaller = onAbort(this.#caller, refresh);
     return signal;
+  }
+
+  /**
+   * Callbacks can't run while the event loop is blocked or the process is frozen, so check the clock on every access to
+   * the signal's state. This also shows when the signal tells the work to stop.
+   */
+  #interceptReads(signal: AbortSignal): void {
+    const aborted = () => {
+      if (!this.#refresh()) return false;
+      this.#questions?.onSignalSaidStop(aborted);
+      return true;
+    };
+    const throwIfAborted = () => {
+      if (this.#refresh()) this.#questions?.onSignalSaidStop(throwIfAborted);
+      this.check();
+    };
+    Object.defineProperties(signal, {
+      aborted: { get: aborted, configurable: true },
+      reason: { get: () => this.#refresh()?.reason, configurable: true },
+      throwIfAborted: { value: throwIfAborted, configurable: true },
+    });
   }
 
   /** Aborts the signal immediately if the work must stop. */
@@ -88,13 +113,17 @@ export class Lease {
     if (!this.#stop) return undefined;
 
     this.#stopListeningToCaller();
-    if (this.#controller) {
-      // Restore the real properties first, because `abort` itself reads them in some runtimes.
-      Reflect.deleteProperty(this.#controller.signal, "aborted");
-      Reflect.deleteProperty(this.#controller.signal, "reason");
-      this.#context?.runInAsyncScope(this.#controller.abort, this.#controller, this.#stop.reason);
-    }
+    if (this.#controller && !this.#hasAbortedSignal) this.#abort(this.#controller, this.#stop.reason);
     return this.#stop;
+  }
+
+  #abort(controller: AbortController, reason: unknown): void {
+    this.#hasAbortedSignal = true;
+    // Restore the real properties first, because `abort` itself reads them in some runtimes.
+    Reflect.deleteProperty(controller.signal, "aborted");
+    Reflect.deleteProperty(controller.signal, "reason");
+    this.#context?.runInAsyncScope(() => runAsListener(() => controller.abort(reason)));
+    if (this.#questions) this.#interceptReads(controller.signal);
   }
 
   #lostError(): unknown {

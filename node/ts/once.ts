@@ -5,6 +5,7 @@ import { type Checked, checkFunction, checkOptions, checkText, checkTimeout, nat
 import { ATTEMPT_OPTIONS, Attempt, type AttemptOptions, type Run, type ScheduledRun } from "./attempt.js";
 import { call } from "./call.js";
 import { callAddon, LeaselockError, ResultMissingError } from "./errors.js";
+import { failIfExitDuring } from "./exit.js";
 import { type Completed, fromJson, type LockInfo } from "./info.js";
 import {
   findInexactInteger,
@@ -18,7 +19,7 @@ import {
 import { type NativeAttempt, type NativeOnce, type NativeStore, native } from "./native.js";
 import { type Target, waitFor } from "./nesting.js";
 import { CALL_OPTIONS, type CallOptions, FORGET_OPTIONS, type ForgetOptions, optionsJson } from "./options.js";
-import { warn, warnOfReturnedFunction } from "./warnings.js";
+import { warn } from "./warnings.js";
 import { checkWork } from "./work.js";
 
 /** Options for `Store.once`. */
@@ -90,13 +91,15 @@ export interface Once {
    * transactions inside the work, because the key stays done if you roll back later.
    *
    * If the lease is lost or the call is aborted, `run.signal` tells the work to stop, and the call waits for it to do
-   * so. **Even then, work that returns counts as done**, so work that stops early must throw, as `check()` does.
+   * so. Work that `check()` or `isHeld` told to stop isn't done. Use one of them to stop early, and not
+   * `signal.aborted`, which HTTP clients read too. If the process exits with 0 during the work, its code becomes 1.
    *
    * The result must be plain data, unless you pass `encode` and `decode`. Either way, the stored JSON can be at most
-   * 64 KiB. Properties that are `undefined` are omitted, and any other `undefined` is stored as null. The compiler
-   * checks the result against the `Plain` type. See that type for how to write a generic wrapper.
+   * 64 KiB. Properties that are `undefined` are omitted, and any other `undefined` is stored as null. Without `encode`,
+   * the first caller gets this stored form too. The compiler checks the result against the `Plain` type. See that type
+   * for how to write a generic wrapper.
    *
-   * If one of the errors below occurs after the work has returned, the error's `result` holds the returned value.
+   * If one of the errors below occurs after the work has finished, the error's `result` holds the returned value.
    *
    * @throws {BusyError} The timeout elapsed or the period ended, and this call didn't run the work.
    * @throws {FingerprintMismatchError} The key already succeeded with a different `fingerprint`.
@@ -109,7 +112,7 @@ export interface Once {
    * call with a `timeoutMs` waits instead. It gets this code only if work that holds the name as a key is still running
    * when the timeout elapses, or loses the key.
    * @throws {LeaselockError} With the code "InvalidOptions" if the work returns something that's still in progress,
-   * such as a child process or a stream that's being written. This counts as a failed attempt.
+   * such as a child process, a stream that's being written or an uncalled function. This counts as a failed attempt.
    */
   run<T>(work: ((run: Run) => T | PromiseLike<T>) & PlainWork<T>, options?: CallOptions): Promise<VoidAsNull<T>>;
 
@@ -139,7 +142,7 @@ export interface OncePer extends Omit<Once, "run"> {
    * Like `Once.run`, but it isn't an error if the result can't be stored. Later calls in the same period then return
    * `undefined`.
    *
-   * A warning is emitted if the unstorable result is a function, or if `encode` fails.
+   * A warning is emitted if `encode` fails. An unread `ReadableStream` counts as unfinished work.
    */
   run<T>(work: (run: ScheduledRun) => T | PromiseLike<T>, options?: CallOptions): Promise<VoidAsNull<T> | undefined>;
 }
@@ -236,16 +239,19 @@ export class AnyOnce implements CodedOnce<unknown> {
     }
     if (typeof started === "string") return await this.#fromRecord(started);
 
-    const current = new Attempt(started, this.#store, signal);
-    const result = await current.perform(work, this.#keepsOutput);
+    const current = new Attempt(started, this.#store, signal, this.#isScheduled);
+    const subject = `the work of ${JSON.stringify(this.key)}`;
+    const result = await failIfExitDuring(subject, () => current.perform(work, this.#keepsOutput));
+    let json: string;
     try {
-      await this.#record(current, result);
+      json = await this.#record(current, result);
     } catch (error) {
       if (this.#isMissingScheduledResult(error)) return result;
       // Attach the result, which may be the only copy of a receipt. It's non-enumerable so that loggers omit it.
       throw Object.defineProperty(error, "result", { value: result, writable: true, configurable: true });
     }
-    return result === undefined && !this.#encode ? null : result;
+    // Return what later callers get, so that a program behaves the same on a retry.
+    return this.#encode ? result : JSON.parse(json);
   }
 
   async inspect(): Promise<LockInfo> {
@@ -265,7 +271,8 @@ export class AnyOnce implements CodedOnce<unknown> {
     return this.#isScheduled && error instanceof ResultMissingError;
   }
 
-  async #record(current: Attempt, result: unknown): Promise<void> {
+  /** Records the success, and returns the JSON that was stored. */
+  async #record(current: Attempt, result: unknown): Promise<string> {
     let json: string;
     try {
       json = resultJson(this.#encode ? this.#encode(result) : result);
@@ -274,27 +281,21 @@ export class AnyOnce implements CodedOnce<unknown> {
       const fault = cause instanceof NotJson ? cause.message : "its conversion threw an exception";
       const reason = `${fault} (hint: return plain data, or convert it with the encode and decode options)`;
       return await current.recordWithoutResult(reason.toWellFormed()).catch((error) => {
-        if (this.#isMissingScheduledResult(error)) this.#warnOfMistake(result, cause);
+        if (this.#isMissingScheduledResult(error) && this.#encode) this.#warnOfFailedEncode(cause);
         throw error instanceof ResultMissingError && !(cause instanceof NotJson)
           ? Object.assign(error, { cause })
           : error;
       });
     }
     await current.record(json);
+    return json;
   }
 
-  /**
-   * Warns if the work returned a function or `encode` failed. Scheduled jobs don't throw for an unstored result, so
-   * these mistakes would otherwise go unnoticed.
-   */
-  #warnOfMistake(result: unknown, cause: unknown): void {
-    if (typeof result === "function") {
-      warnOfReturnedFunction(this.key);
-    } else if (this.#encode) {
-      const details = isNativeError(cause) ? `: ${cause.message}` : "";
-      const message = `${this.key}: the job counts as done, but encode failed, so its result is not stored${details}`;
-      warn(message, "LEASELOCK_RESULT");
-    }
+  /** Scheduled jobs don't throw for an unstored result, so this mistake would otherwise go unnoticed. */
+  #warnOfFailedEncode(cause: unknown): void {
+    const details = isNativeError(cause) ? `: ${cause.message}` : "";
+    const message = `${this.key}: the job counts as done, but encode failed, so its result is not stored${details}`;
+    warn(message, "LEASELOCK_RESULT");
   }
 
   async #fromRecord(json: string): Promise<unknown> {

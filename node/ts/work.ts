@@ -9,7 +9,7 @@ import { isGeneratorFunction, isMap, isPromise, isSet } from "node:util/types";
 import { checkFunction } from "./arguments.js";
 import { LeaselockError } from "./errors.js";
 import { isPlainObject } from "./json.js";
-import { describeUnfinished } from "./unfinished.js";
+import { describeUnfinished, isPlainFunction, isUnreadWebStream } from "./unfinished.js";
 
 /** Checks that `work` is a function. Rejects generator functions, which return before any of their code has run. */
 export function checkWork(work: unknown, what: string): void {
@@ -33,9 +33,17 @@ export async function finishUnderLock<T>(work: T | PromiseLike<T>): Promise<T> {
   return result;
 }
 
-/** Waits for work whose success will be recorded, and for everything awaitable inside its result. */
-export async function finishAttempt<T>(work: T | PromiseLike<T>): Promise<T> {
+/**
+ * Waits for work whose success will be recorded, and for everything awaitable inside its result.
+ *
+ * `refusesWebStreams` is for work whose result needn't be stored, where nothing else would reveal an unread stream.
+ */
+export async function finishAttempt<T>(work: T | PromiseLike<T>, refusesWebStreams: boolean): Promise<T> {
   const result = await work;
+  // Look only at the result itself, because many objects have methods as their members.
+  if (ifReadable(() => isPlainFunction(result))) {
+    throw unfinishedError("a function that it has not called: call it in the work, or return nothing");
+  }
 
   // A set, so that the walk terminates on cyclic objects.
   const parts = new Set<unknown>();
@@ -43,6 +51,9 @@ export async function finishAttempt<T>(work: T | PromiseLike<T>): Promise<T> {
     roots = await settle(collect(roots, parts));
   }
   refuseUnfinished(parts);
+  if (refusesWebStreams && [...parts].some((part) => ifReadable(() => isUnreadWebStream(part)))) {
+    throw unfinishedError("a ReadableStream that has not been read: read it to its end in the work, or return nothing");
+  }
   return result;
 }
 
@@ -93,8 +104,12 @@ function refuseUnfinished(parts: Iterable<unknown>): void {
   for (const part of parts) {
     if (typeof part !== "object" || part === null) continue;
     const unfinished = ifReadable(() => describeUnfinished(part));
-    if (unfinished) throw new LeaselockError(`the work returned ${unfinished}`, "InvalidOptions");
+    if (unfinished) throw unfinishedError(unfinished);
   }
+}
+
+function unfinishedError(description: string): LeaselockError {
+  return new LeaselockError(`the work returned ${description}`, "InvalidOptions");
 }
 
 /**

@@ -1,0 +1,187 @@
+// Tests that work which returns or exits without having finished isn't a success, and that finished work is.
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { once as event } from "node:events";
+import { createServer } from "node:http";
+import { test } from "node:test";
+import { setTimeout } from "node:timers/promises";
+import { fileURLToPath } from "node:url";
+import { open } from "leaselock";
+import { directory, fakeStore, gate, withCode } from "./support.mjs";
+
+/** Each runs `work(run)` under the key "job/a", with a single attempt. */
+const forms = {
+  once: (store, work, options) => store.once("job/a").run(work, options),
+  oncePer: (store, work, options) => store.oncePer("job/a", "3650d", { timezone: "UTC" }).run(work, options),
+  each: (store, work, options) => store.each("job", { maxAttempts: 1 }).run(["a"], (_, run) => work(run), options),
+};
+
+async function isDone(store) {
+  return (await store.once("job/a").inspect()).state === "done";
+}
+
+function passes(check) {
+  try {
+    check();
+    return true;
+  } catch {
+    return false;
+  }
+}
+
+/** Returns work that takes ten steps while `mayGoOn(run)`, and calls `stop` in the fourth. */
+function loop(steps, mayGoOn, stop) {
+  return async (run) => {
+    while (steps.length < 10 && mayGoOn(run)) {
+      if (steps.push(1) === 4) await stop();
+    }
+  };
+}
+
+for (const [name, form] of Object.entries(forms)) {
+  const refusal = withCode(name === "each" ? "ItemsFailed" : "InvalidOptions");
+
+  test(`${name}: work that isHeld told to stop is not done`, async (t) => {
+    const fake = fakeStore(t);
+    const steps = [];
+    const work = loop(
+      steps,
+      (run) => run.isHeld,
+      () => fake.loseLease("job/a"),
+    );
+
+    await assert.rejects(form(fake.store, work), withCode(name === "each" ? "ItemsFailed" : "Lost"));
+
+    assert.equal(steps.length, 4);
+    assert.equal(await isDone(fake.store), false);
+  });
+
+  const questions = { check: ({ check }) => passes(check) };
+  if (name !== "once") {
+    questions.aborted = ({ signal }) => !signal.aborted;
+    questions.throwIfAborted = ({ signal }) => passes(() => signal.throwIfAborted());
+  }
+  for (const [question, mayGoOn] of Object.entries(questions)) {
+    test(`${name}: work that ${question} told to stop is not done`, async (t) => {
+      const { store } = fakeStore(t);
+      const stop = new AbortController();
+      const steps = [];
+      const work = loop(steps, mayGoOn, () => stop.abort());
+
+      await assert.rejects(form(store, work, { signal: stop.signal }), (error) => error === stop.signal.reason);
+
+      assert.equal(steps.length, 4);
+      assert.equal((await store.once("job/a").inspect()).history.at(-1).ended, "interrupted");
+    });
+  }
+
+  test(`${name}: a payment is recorded although fetch and a timer have read the aborted signal`, async (t) => {
+    const server = createServer((_, response) => response.end()).listen(0, "127.0.0.1");
+    t.after(() => server.close());
+    await event(server, "listening");
+    const { store } = fakeStore(t);
+    const stop = new AbortController();
+    const failures = [];
+    const pay = async ({ signal }) => {
+      stop.abort();
+      await fetch(`http://127.0.0.1:${server.address().port}`, { signal }).catch(({ name }) => failures.push(name));
+      await setTimeout(1, 0, { signal }).catch(({ name }) => failures.push(name));
+    };
+
+    // A batch rejects after any abort.
+    await form(store, pay, { signal: stop.signal }).catch((error) => assert.equal(name, "each", error));
+
+    assert.deepEqual(failures, ["AbortError", "AbortError"]);
+    assert.equal(await isDone(store), true);
+  });
+
+  test(`${name}: a payment is recorded although a listener and a monitor have asked`, async (t) => {
+    const fake = fakeStore(t);
+    const [lost, listened] = [gate(), gate()];
+    const answers = [];
+    const ask = (run) => answers.push(run.isHeld || !run.signal.aborted);
+    const monitored = lost.then(ask);
+    const pay = async (run) => {
+      run.signal.addEventListener("abort", async () => {
+        ask(run);
+        await null;
+        listened.open(ask(run));
+      });
+      await fake.loseLease("job/a");
+      lost.open(run);
+      await Promise.all([listened, monitored]);
+    };
+
+    await form(fake.store, pay);
+
+    assert.deepEqual(answers, [false, false, false]);
+    assert.equal(await isDone(fake.store), true);
+  });
+
+  test(`${name}: work that returns an uncalled function is not done`, async () => {
+    for (const result of [() => {}, async () => {}, Date.now, isDone.bind(null), function* rows() {}]) {
+      const store = open("memory:///");
+      await assert.rejects(
+        form(store, async () => result),
+        refusal,
+      );
+      assert.equal(await isDone(store), false);
+    }
+  });
+
+  test(`${name}: a callable object, a used stream and a response are results`, async () => {
+    const stream = new Response("rows").body;
+    for await (const _ of stream);
+    const model = Object.assign(() => {}, { find: () => {} });
+
+    for (const result of [model, class Order {}, new (class extends Function {})(), stream, new Response("paid")]) {
+      const store = open("memory:///");
+      await form(store, () => result).catch(withCode("ResultMissing"));
+      assert.equal(await isDone(store), true);
+    }
+  });
+
+  test(`${name}: an unread ReadableStream is ${name === "once" ? "a missing result" : "not done"}`, async () => {
+    for (const result of [new ReadableStream(), [new Response("rows").body.pipeThrough(new TransformStream())]]) {
+      const store = open("memory:///");
+      await assert.rejects(
+        form(store, () => result),
+        name === "once" ? withCode("ResultMissing") : refusal,
+      );
+      assert.equal(await isDone(store), name === "once");
+    }
+  });
+
+  const programs = [
+    ["() => process.exit(0)", 1],
+    ["() => process.exit()", 1],
+    ["() => new Promise(() => {})", 1],
+    ["() => process.exit(3)", 3],
+    ["() => {}", 0],
+  ];
+  for (const [work, code] of programs) {
+    test(`${name}: a process whose work is ${work} exits with ${code}`, (t) => {
+      const store = 'require("leaselock").open(process.argv[1])';
+      const program = `(${form})(${store}, ${work}).then(() => process.exit(0))`;
+      const cwd = fileURLToPath(new URL("..", import.meta.url));
+
+      const { status, stderr } = spawnSync(process.execPath, ["-e", program, directory(t)], { cwd, encoding: "utf8" });
+
+      assert.equal(status, code, stderr);
+      assert.match(stderr, code === 1 ? /^.*"job.*\n$/ : /^$/);
+    });
+  }
+}
+
+test("once: a payment is recorded although an HTTP client has read the aborted signal", async (t) => {
+  const { store } = fakeStore(t);
+  const stop = new AbortController();
+  const client = async ({ signal }) => (signal.aborted ? "not sent" : "sent");
+  const pay = (run) => {
+    stop.abort();
+    return client(run);
+  };
+
+  assert.equal(await forms.once(store, pay, { signal: stop.signal }), "not sent");
+  assert.equal(await isDone(store), true);
+});

@@ -1,0 +1,58 @@
+// Notices when a run's guard tells its work to stop.
+//
+// Such work may return early, so it must not be recorded as done. But work that completes a payment despite an abort
+// must be recorded, or the payment is repeated. So only the work's own question counts: not one from a listener, from
+// code outside the work, or from the runtime.
+
+import { AsyncLocalStorage } from "node:async_hooks";
+
+/** The runs whose work the current code is part of. */
+const enclosing = new AsyncLocalStorage<readonly Questions[]>();
+
+/** The questions that one run's work asks its guard. */
+export class Questions {
+  readonly #countsSignal: boolean;
+  #wasToldToStop = false;
+
+  /**
+   * `countsSignal` says whether reading the signal is a question. HTTP clients read it too, and we can't tell them from
+   * the work.
+   */
+  constructor(countsSignal: boolean) {
+    this.#countsSignal = countsSignal;
+  }
+
+  get wasToldToStop(): boolean {
+    return this.#wasToldToStop;
+  }
+
+  /** Calls `work`, whose questions then count. */
+  runAsWork<T>(work: () => T): T {
+    return enclosing.run([...(enclosing.getStore() ?? []), this], work);
+  }
+
+  /** Called when `isHeld` or `check` tells the current code to stop. */
+  onGuardSaidStop(): void {
+    if (enclosing.getStore()?.includes(this)) this.#wasToldToStop = true;
+  }
+
+  /** Called when `accessor`, a member of the signal, tells the current code to stop. */
+  onSignalSaidStop(accessor: () => unknown): void {
+    if (this.#countsSignal && !isCalledByRuntime(accessor)) this.onGuardSaidStop();
+  }
+}
+
+/** Calls `notify`. The listeners that it triggers aren't part of any work. */
+export function runAsListener(notify: () => void): void {
+  // Don't enable the storage in a program that only uses locks.
+  if (enclosing.getStore()) enclosing.run([], notify);
+  else notify();
+}
+
+/** Returns whether the running function `accessor` was called by a built-in module, as in `fetch` or a timer. */
+function isCalledByRuntime(accessor: () => unknown): boolean {
+  const trace: { stack?: unknown } = {};
+  Error.captureStackTrace(trace, accessor);
+  const caller = String(trace.stack).split("\n")[1] ?? "";
+  return /(at |\()node:/.test(caller);
+}
