@@ -25,6 +25,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace("node/ts/unfinished.ts", "isUnfinishedChild(child)", "false")],
     },
+    Mutant {
+        name: "stopped-promise-is-done",
+        mistake: "work counts as done although its guard told it to stop",
+        caught_by: Node("unfinished.test.mjs", "once: work that isHeld told to stop is not done"),
+        edits: &[replace("node/ts/attempt.ts", "this.#questions.wasToldToStop", "false")],
+    },
     // Reintroduces the bug fixed in 21d63558.
     Mutant {
         name: "stopped-abort-unheard",

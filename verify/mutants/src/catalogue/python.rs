@@ -31,6 +31,24 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "stopped-function-is-done",
+        mistake: "work counts as done although its guard told it to stop",
+        caught_by: Python(
+            "test_unfinished.py",
+            "test_work_that_its_guard_told_to_stop_is_not_done",
+        ),
+        edits: &[replace("python/leaselock/_run.py", "self._was_told_to_stop = «True»", "False")],
+    },
+    Mutant {
+        name: "listener-repeats-payment",
+        mistake: "finished work is repeated because another thread has asked its guard",
+        caught_by: Python(
+            "test_unfinished.py",
+            "test_question_by_a_listener_or_the_library_does_not_repeat_a_payment",
+        ),
+        edits: &[replace("python/leaselock/_run.py", "Caller().thread == self._worker", "True")],
+    },
+    Mutant {
         name: "exit-zero-is-failure",
         mistake: "work that sys.exit(0) has cut short is recorded as failed",
         caught_by: Python("test_outcomes.py", "test_request_to_stop_is_no_failure"),
