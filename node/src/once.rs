@@ -47,7 +47,8 @@ impl Attempt {
             .period()
             .map(|period| json!({ "start": period.start_text(), "end": period.end_text() }));
         let details = json!({
-            "key": guard.name(),
+            "name": guard.name(),
+            "key": guard.key(),
             "attempt": run.attempt(),
             "period": period,
             "missed_periods": guard.missed_periods(),

@@ -469,6 +469,14 @@ test("a fingerprint whose content JSON would lose is refused", () => {
   }
 });
 
+test("the key of a scheduled run names its period", async () => {
+  const store = open("memory:///");
+  const describe = ({ name, key }) => [name, key];
+  const job = store.oncePer("billing", "18250d", { timezone: "UTC" });
+  assert.deepEqual(await job.run(describe), ["billing", "billing@1576800000"]);
+  assert.deepEqual(await store.once("pay/7").run(describe), ["pay/7", "pay/7"]);
+});
+
 test("a key that was made from a missing value is refused, unless it is trusted", async () => {
   const store = open("memory:///");
 

@@ -25,8 +25,8 @@ export interface Run extends Guard {
   /**
    * The work's key, which is the same for every attempt. Pass it to a payment provider as the idempotency key.
    *
-   * With `oncePer`, the key is also the same for every period. Add `period.start` to it, or the provider may skip the
-   * next period's charge.
+   * With `oncePer`, the key differs in each period. It's the job's `name` and the period's start in Unix seconds, as in
+   * "billing@1799146800".
    */
   readonly key: string;
   /** The attempt number: 1 plus the number of unsuccessful attempts since the key's last success. */
@@ -113,10 +113,10 @@ export class Attempt {
     this.#isJob = isJob;
     // A payment must not be repeated because a later request to some service has read the signal.
     this.#questions = new Questions(isJob);
-    const members = fromJson<Omit<Run, keyof Guard>>(details);
+    const { name, ...members } = fromJson<Omit<Run, keyof Guard> & { name: string }>(details);
     this.#store = store;
-    this.#target = { kind: "key", names: new Set([members.key]), stores: [store] };
-    this.#lease = new Lease(guard, members.key, [store], signal, this.#questions);
+    this.#target = { kind: "key", names: new Set([name]), stores: [store] };
+    this.#lease = new Lease(guard, name, [store], signal, this.#questions);
     this.#run = Object.assign(guardOf(this.#lease), members);
     Object.defineProperties(this.#run, {
       isHeld: { get: () => this.#isHeld() },

@@ -81,7 +81,7 @@ def _release_everything() -> None:
         # Warn even if Ctrl-C interrupted the waits. Write to stderr, because `logging` has already shut down.
         for run in filter(_is_unconfirmed, list(RECORDINGS)):
             _threads.write_to_stderr(
-                f"the work of {_leaselock.quoted(run.key)} was done, but this process is exiting before the store has "
+                f"the work of {_leaselock.quoted(run.name)} was done, but this process is exiting before the store has "
                 "confirmed its success, so the next caller may run it again"
             )
 

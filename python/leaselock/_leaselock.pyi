@@ -150,6 +150,7 @@ class OnceHandle:
 
 class RunHandle:
     lease: LeaseHandle
+    name: str
     key: str
     token: int
     attempt: int

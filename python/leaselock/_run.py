@@ -88,7 +88,7 @@ class Run(Leased):
     def __init__(
         self, handle: RunHandle, store: BaseStore, options: Options, exit_is_failure: ExitIsFailure | None = None
     ) -> None:
-        super().__init__(handle.lease, store, [handle.key])
+        super().__init__(handle.lease, store, [handle.name])
         self._handle = handle
         self._options = options
         #: With `keep_output`, the message of the exception that ended the work.
@@ -98,7 +98,7 @@ class Run(Leased):
         #: The thread or greenlet on which `_attempt` called the work.
         self._worker: object = None
         self._was_told_to_stop = False
-        self._exit_is_failure = exit_is_failure or ExitIsFailure(f"the work of {quoted(handle.key)}")
+        self._exit_is_failure = exit_is_failure or ExitIsFailure(f"the work of {quoted(handle.name)}")
 
     @property
     def is_held(self) -> bool:
@@ -140,13 +140,16 @@ class Run(Leased):
 
         Pass it as the idempotency key to a service that deduplicates requests,
         such as a payment provider.
+
+        For a scheduled job, the key differs in each period. It's the job's name
+        and the period's start in Unix seconds, as in "billing@1799146800".
         """
         return self._handle.key
 
     @property
     def name(self) -> str:
-        """Alias of `key`, so that code written for a `Guard` accepts a run."""
-        return self._handle.key
+        """The key or job name that was passed to `once` or `once_per`."""
+        return self._handle.name
 
     @property
     def token(self) -> int:
@@ -241,7 +244,7 @@ class Run(Leased):
         return wait_async(self._end(failure=None))
 
     def __repr__(self) -> str:
-        return f"<leaselock.Run {quoted(self.key)} token {self.token}>"
+        return f"<leaselock.Run {quoted(self.name)} token {self.token}>"
 
     def _attempt(self, work: Callable[[], T]) -> T:
         """Count an attempt and call `work`. Python can't raise a cancellation between these two steps."""

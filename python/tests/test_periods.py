@@ -46,6 +46,14 @@ def test_only_scheduled_work_gets_a_scheduled_run():
         assert fake.store.once("b")(describe)() == [False, False]
 
 
+def test_key_of_a_scheduled_run_names_its_period(store):
+    def describe(guard):
+        return [guard.name, guard.key]
+
+    assert store.once_per("billing", "18250d", timezone="UTC")(describe)() == ["billing", "billing@1576800000"]
+    assert store.once("pay/7")(describe)() == ["pay/7", "pay/7"]
+
+
 def test_scheduled_run_from_start_counts_as_an_attempt():
     with FakeStore() as fake:
         job = fake.store.once_per("a", DECADE, timezone="UTC")

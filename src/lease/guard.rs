@@ -36,6 +36,8 @@ pub(crate) use crate::lease::backend::{GuardCommand, LeaseBackend};
 use crate::lease::holding::Holding;
 pub(crate) use crate::lease::state::lost_or_ended;
 use crate::lease::state::{BeginRelease, LeaseState, LeaseWatch, not_held_error};
+#[cfg(feature = "schedule")]
+use crate::runtime::clock::WallTime;
 use crate::runtime::tasks::Spawn;
 #[cfg(feature = "schedule")]
 use crate::schedule::Period;
@@ -69,9 +71,17 @@ pub struct LockGuard {
     pub(crate) backend: Arc<dyn LeaseBackend>,
     /// The outcome of a release that didn't consume the guard, kept for later release calls.
     shared_release: OnceLock<SharedRelease>,
-    /// For a scheduled run: its period, and the number of missed periods just before it.
     #[cfg(feature = "schedule")]
-    period: Option<Box<(Period, u32)>>,
+    scheduled: Option<Box<ScheduledRun>>,
+}
+
+/// What the guard of a scheduled run knows about its period.
+#[cfg(feature = "schedule")]
+struct ScheduledRun {
+    period: Period,
+    /// The number of missed periods just before `period`.
+    missed: u32,
+    key: String,
 }
 
 type SharedRelease = Shared<BoxFuture<'static, Result<ReleaseOutcome>>>;
@@ -93,13 +103,18 @@ impl LockGuard {
             backend,
             shared_release: OnceLock::new(),
             #[cfg(feature = "schedule")]
-            period: None,
+            scheduled: None,
         }
     }
 
+    /// Makes this the guard of a scheduled run.
+    ///
+    /// The key uses `stored_start`, the start of the record's period. Hosts may disagree on
+    /// `period`, but their attempts at one period must all send the same idempotency key.
     #[cfg(feature = "schedule")]
-    pub(crate) fn set_period(&mut self, period: Period, missed: u32) {
-        self.period = Some(Box::new((period, missed)));
+    pub(crate) fn set_period(&mut self, period: Period, missed: u32, stored_start: WallTime) {
+        let key = format!("{}@{}", self.name(), stored_start.micros().div_euclid(1_000_000));
+        self.scheduled = Some(Box::new(ScheduledRun { period, missed, key }));
     }
 
     /// Returns the period that this run of [`Store::once_per`](crate::Store::once_per) is for, or
@@ -110,7 +125,7 @@ impl LockGuard {
     /// Requires the `schedule` feature.
     #[cfg(feature = "schedule")]
     pub fn period(&self) -> Option<&Period> {
-        self.period.as_deref().map(|(period, _)| period)
+        self.scheduled.as_deref().map(|run| &run.period)
     }
 
     /// Returns the number of consecutive periods just before [this one](Self::period) that had no
@@ -122,7 +137,7 @@ impl LockGuard {
     /// Requires the `schedule` feature.
     #[cfg(feature = "schedule")]
     pub fn missed_periods(&self) -> u32 {
-        self.period.as_deref().map_or(0, |(_, missed)| *missed)
+        self.scheduled.as_deref().map_or(0, |run| run.missed)
     }
 
     /// Returns the lock's name.
@@ -138,6 +153,19 @@ impl LockGuard {
     /// ```
     pub fn name(&self) -> &str {
         &self.state.name
+    }
+
+    /// Returns the work's idempotency key, to send to a service such as a payment provider.
+    ///
+    /// The key is the same for every attempt at the same work. For a scheduled job, it's the job's
+    /// name and the period's start in Unix seconds, as in `billing@1799146800`. For any other
+    /// guard, it equals [`name`](Self::name).
+    pub fn key(&self) -> &str {
+        #[cfg(feature = "schedule")]
+        if let Some(run) = &self.scheduled {
+            return &run.key;
+        }
+        self.name()
     }
 
     /// Returns this acquisition's fencing token, which is larger than that of every earlier

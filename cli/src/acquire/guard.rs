@@ -96,6 +96,12 @@ impl AnyGuard {
         }
     }
 
+    /// With `--once`, returns the work's idempotency key.
+    pub(crate) fn key(&self) -> Option<&str> {
+        let Self::Run(run) = self else { return None };
+        Some(run.guard().key())
+    }
+
     /// With `--once-per`, returns the run's period and the number of consecutive periods just
     /// before it that had no success.
     pub(crate) fn period(&self) -> Option<(&Period, u32)> {

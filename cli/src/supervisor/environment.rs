@@ -132,6 +132,14 @@ impl ChildEnvironment {
         self.set_or_remove("LEASELOCK_ATTEMPT", guard.attempt().map(|number| number.to_string()));
     }
 
+    /// Sets the idempotency key for `--once`. Other runs don't remove the variable, so that it
+    /// stays valid under an inner lock.
+    pub(super) fn set_key(&mut self, guard: &AnyGuard) {
+        if let Some(key) = guard.key() {
+            self.set("LEASELOCK_KEY", key);
+        }
+    }
+
     /// Sets the period for `--once-per`. Other runs don't remove these variables, so that they stay
     /// valid under an inner lock.
     pub(super) fn set_period(&mut self, guard: &AnyGuard) {

@@ -226,6 +226,7 @@ impl Job<'_> {
         }
         environment.set_previous_holder(guard);
         environment.set_attempt(guard);
+        environment.set_key(guard);
         environment.set_period(guard);
         environment.into_changes()
     }

@@ -58,6 +58,7 @@ mod exit_codes;
 mod hints;
 mod history;
 mod hold;
+mod idempotency_key;
 mod keep_stderr;
 mod lease;
 mod ls;

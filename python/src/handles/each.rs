@@ -95,7 +95,7 @@ impl BatchHandle {
                 claim = batch.next() => claim?,
             };
             Ok(match claim {
-                Some(claim) => RunHandle::output(worker.store.clone(), claim.key, claim.run),
+                Some(claim) => RunHandle::output(worker.store.clone(), claim.run),
                 None => Output::new(None::<bool>),
             })
         }))

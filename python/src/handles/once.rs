@@ -73,7 +73,7 @@ impl OnceHandle {
             }
 
             Ok(match once.start_timeout(timeout.map(Duration::from)).await? {
-                Start::Run(run) => RunHandle::output(store, once.key().to_owned(), run),
+                Start::Run(run) => RunHandle::output(store, run),
                 Start::Done(done) => {
                     let result = Outcome::of(|| Ok(done.require_result(once.key())?.to_json()));
                     Output::new((to_json(&done), result))

@@ -31,6 +31,9 @@ pub(crate) struct RunHandle {
     #[pyo3(get)]
     lease: LeaseHandle,
     #[pyo3(get)]
+    name: String,
+    /// The idempotency key, which differs from `name` for a scheduled job.
+    #[pyo3(get)]
     key: String,
     #[pyo3(get)]
     token: u64,
@@ -59,9 +62,10 @@ struct State {
 
 impl RunHandle {
     /// Builds the output of a claim. Undoing it ends the run, if it hasn't ended already.
-    pub(super) fn output(store: Store, key: String, run: Run) -> Output {
+    pub(super) fn output(store: Store, run: Run) -> Output {
         let guard = run.guard();
-        let lease = LeaseHandle::new(format!("the run of {key}"), guard.watch());
+        let (name, key) = (guard.name().to_owned(), guard.key().to_owned());
+        let lease = LeaseHandle::new(format!("the run of {name}"), guard.watch());
         let (token, attempt) = (guard.token().get(), run.attempt());
         let previous = to_json(guard.previous());
         let period = guard.period().map(|period| (period.start_text(), period.end_text()));
@@ -75,7 +79,8 @@ impl RunHandle {
             store,
         });
         let state = ForkLocal::new("the run", Arc::clone(&shared));
-        let handle = Self { state, lease, key, token, attempt, period, missed_periods, previous };
+        let handle =
+            Self { state, lease, name, key, token, attempt, period, missed_periods, previous };
         Output::new(handle).undone_by(move || shared.discard())
     }
 
@@ -145,14 +150,14 @@ impl RunHandle {
     /// store keeps `output`. With `quietly`, the call's outcome is never a failure.
     fn end(&self, failure: Option<String>, output: Option<String>, quietly: bool) -> Call {
         let state = self.state.get().cloned();
-        let key = self.key.clone();
+        let name = self.name.clone();
         Call::none(async move {
             let Ok(state) = state else { return Ok(()) };
             let Some(run) = state.take_run() else { return Ok(()) };
             let ended = match (failure, output) {
                 _ if !state.has_begun.load(Ordering::SeqCst) => run.release_unused().await,
                 (Some(reason), _) => run.fail(reason).await,
-                (None, Some(text)) => state.store.output(&key).abandon_and_keep(run, &text).await,
+                (None, Some(text)) => state.store.output(&name).abandon_and_keep(run, &text).await,
                 (None, None) => run.abandon().await,
             };
             match ended {

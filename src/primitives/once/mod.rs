@@ -97,7 +97,7 @@ pub const JOBS_FOLDER: &str = "=jobs/";
 /// # async fn charge(idempotency_key: &str, _: u32) -> leaselock::Result<String> { Ok(idempotency_key.to_owned()) }
 /// let cents = 999;
 /// let once = store.once("payments/42/2026-11").fingerprint(format!("{cents} cents"));
-/// let receipt = once.run(async |_guard| charge(once.key(), cents).await).await?.into_value();
+/// let receipt = once.run(async |guard| charge(guard.key(), cents).await).await?.into_value();
 /// println!("paid, now or before: {receipt}");
 /// # Ok(())
 /// # }
@@ -345,7 +345,7 @@ impl Once {
     /// # async fn charge(_key: &str) -> leaselock::Result<u32> { Ok(7) }
     /// // A repeated payment is costly, so its success should outlast an outage of an hour.
     /// let once = store.once("payments/42").record_timeout(Duration::from_secs(3600));
-    /// let outcome = once.run(async |_guard| charge(once.key()).await).await?;
+    /// let outcome = once.run(async |guard| charge(guard.key()).await).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -375,7 +375,7 @@ impl Once {
     /// # let store = leaselock::open("memory:///").await?;
     /// # async fn charge(_key: &str) -> leaselock::Result<u32> { Ok(7) }
     /// let once = store.once("payments/42").fingerprint("999 cents");
-    /// let paid = once.run(async |_guard| charge(once.key()).await).await?;
+    /// let paid = once.run(async |guard| charge(guard.key()).await).await?;
     ///
     /// let another = store.once("payments/42").fingerprint("5 cents");
     /// let refused = another.run(async |_guard| charge(another.key()).await).await;
@@ -413,7 +413,7 @@ impl Once {
     /// }
     ///
     /// let once = store.once("payments/42").fingerprint_json(&Payment { customer: 7, cents: 999 })?;
-    /// let outcome = once.run(async |_guard| charge(once.key()).await).await?;
+    /// let outcome = once.run(async |guard| charge(guard.key()).await).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -518,11 +518,11 @@ impl Once {
     /// # async fn charge(_key: &str) -> leaselock::Result<u32> { Ok(7) }
     /// let once = store.once("payments/42");
     ///
-    /// let first = once.run(async |_guard| charge(once.key()).await).await?;
+    /// let first = once.run(async |guard| charge(guard.key()).await).await?;
     /// assert!(matches!(first, Outcome::Ran(7)));
     ///
     /// // This call, in any process, gets the same receipt and charges nothing.
-    /// let second = once.run(async |_guard| charge(once.key()).await).await?;
+    /// let second = once.run(async |guard| charge(guard.key()).await).await?;
     /// assert!(matches!(second, Outcome::AlreadyDone(7)));
     /// # Ok(())
     /// # }
@@ -552,7 +552,7 @@ impl Once {
     /// # let store = leaselock::open("memory:///").await?;
     /// # async fn charge(_key: &str) -> leaselock::Result<u32> { Ok(7) }
     /// let once = store.once("payments/42");
-    /// match once.try_run(async |_guard| charge(once.key()).await).await {
+    /// match once.try_run(async |guard| charge(guard.key()).await).await {
     ///     Ok(outcome) => println!("{outcome:?}"),
     ///     Err(error) if error.kind() == ErrorKind::Busy => println!("in progress, ask again later"),
     ///     Err(error) => return Err(error),
@@ -592,7 +592,7 @@ impl Once {
     /// # async fn charge(_key: &str) -> leaselock::Result<u32> { Ok(7) }
     /// let once = store.once("payments/42");
     /// let limit = Duration::from_secs(5);
-    /// match once.run_timeout(limit, async |_guard| charge(once.key()).await).await {
+    /// match once.run_timeout(limit, async |guard| charge(guard.key()).await).await {
     ///     Ok(outcome) => println!("{outcome:?}"),
     ///     Err(error) if error.kind() == ErrorKind::Busy => println!("still in progress after 5 s"),
     ///     Err(error) => return Err(error),
@@ -639,7 +639,7 @@ impl Once {
     /// # async fn charge(_key: &str) -> leaselock::Result<u32> { Ok(7) }
     /// let once = store.once("payments/42");
     /// match once.start().await? {
-    ///     Start::Run(run) => match run.guard().run(charge(once.key())).await? {
+    ///     Start::Run(run) => match run.guard().run(charge(run.guard().key())).await? {
     ///         Ok(receipt) => run.finish(&receipt).await?,
     ///         Err(error) => {
     ///             eprintln!("{error}"); // may contain secrets, so don't store it
@@ -746,7 +746,7 @@ impl Once {
     /// let once = store.once("payments/42");
     /// assert_eq!(once.inspect().await?.state, LockState::Absent);
     ///
-    /// let paid = once.run(async |_guard| charge(once.key()).await).await?;
+    /// let paid = once.run(async |guard| charge(guard.key()).await).await?;
     /// assert_eq!(once.inspect().await?.state, LockState::Done);
     /// # Ok(())
     /// # }

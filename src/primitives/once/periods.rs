@@ -227,7 +227,7 @@ impl<'a> PeriodCall<'a> {
             };
             tracing::warn!(target: WARNINGS, "{name}: no success in {periods} before {period}");
         }
-        guard.set_period(period, recorded.missed);
+        guard.set_period(period, recorded.missed, recorded.start);
         Some(recorded.start)
     }
 

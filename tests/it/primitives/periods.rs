@@ -70,6 +70,20 @@ async fn outcome(job: &Once) -> String {
     call(job).await.expect("is run or done")
 }
 
+#[tokio::test(start_paused = true)]
+async fn key_is_the_same_in_each_attempt_and_differs_in_each_period() {
+    let world = world();
+    let mut keys = Vec::new();
+    for pause in [HOUR, DAY, SECOND] {
+        let run = run_of(new_job(&world, NIGHTLY).await.start().await);
+        assert_eq!(run.guard().name(), "job");
+        keys.push(run.guard().key().to_owned());
+        run.fail("no").await.expect("is released");
+        world.clock.pass(pause).await;
+    }
+    assert_eq!(keys, ["job@1781055000", "job@1781055000", "job@1781141400"]);
+}
+
 fn in_background(job: Once) -> JoinHandle<Result<Start>> {
     tokio::spawn(async move { job.start().await })
 }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 async fn pay(store: Store, provider: Provider, order: u32) -> io::Result<String> {
     let call = tokio::spawn(async move {
         let once = store.once(format!("pay/{order}"));
-        once.run(async |_| provider.charge(once.key()).await).await
+        once.run(async |guard| provider.charge(guard.key()).await).await
     });
     let outcome = timeout(Duration::from_secs(60), call).await???;
     Ok(outcome.into_value())
@@ -21,7 +21,7 @@ async fn pay(store: Store, provider: Provider, order: u32) -> io::Result<String>
 /// The control case: like `pay`, but without spawning a task.
 async fn pay_in_the_handler(store: Store, provider: Provider, order: u32) -> io::Result<String> {
     let once = store.once(format!("pay/{order}"));
-    Ok(once.run(async |_| provider.charge(once.key()).await).await?.into_value())
+    Ok(once.run(async |guard| provider.charge(guard.key()).await).await?.into_value())
 }
 
 /// The channel on which a test responds to one charge.

@@ -31,6 +31,9 @@ pub(super) fn held(guard: &AnyGuard, name: &str) -> Value {
     if let Some(number) = guard.attempt() {
         event["attempt"] = number.into();
     }
+    if let Some(key) = guard.key() {
+        event["key"] = key.into();
+    }
     if let Some((period, missed)) = guard.period() {
         event["period"] = period.start_text().into();
         event["period_end"] = period.end_text().into();

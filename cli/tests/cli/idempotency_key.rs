@@ -1,0 +1,44 @@
+//! Tests for `LEASELOCK_KEY`, which a job sends to its payment provider.
+
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+use serde_json::Value;
+
+use crate::support::{Sandbox, assert_code, stdout};
+
+/// A schedule whose current period is the second since the epoch, from 2019-12-20 to 2069-12-07.
+const HALF_CENTURY: [&str; 4] = ["--once-per", "18250d", "--timezone", "UTC"];
+
+#[test]
+fn each_once_sets_its_own_key_and_a_plain_run_passes_it_on() {
+    let script = r#"
+        printenv LEASELOCK_KEY
+        "$0" -q run plain -- printenv LEASELOCK_KEY
+        "$0" -q run --once pay/7 -- printenv LEASELOCK_KEY
+        echo a.csv | "$0" -q each load -- sh -c 'printenv LEASELOCK_KEY'
+    "#;
+    let job = ["billing", "--", "sh", "-ec", script, env!("CARGO_BIN_EXE_leaselock")];
+
+    let output = Sandbox::new().output(&[&["run"], &HALF_CENTURY[..], &job].concat());
+
+    assert_code(&output, 0);
+    assert_eq!(stdout(&output), "billing@1576800000\nbilling@1576800000\npay/7\nload/a.csv\n");
+}
+
+#[test]
+fn plain_run_has_no_key() {
+    assert_code(&Sandbox::new().output(&["run", "a", "--", "printenv", "LEASELOCK_KEY"]), 1);
+}
+
+#[test]
+fn hold_reports_the_same_key() {
+    let sandbox = Sandbox::new();
+    let mut hold = sandbox.leaselock(&[&["hold"], &HALF_CENTURY[..], &["billing"]].concat());
+    let mut hold = hold.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+
+    let line = BufReader::new(hold.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+    hold.wait().unwrap();
+
+    assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["key"], "billing@1576800000");
+}
