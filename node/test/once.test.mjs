@@ -477,6 +477,15 @@ test("the key of a scheduled run names its period", async () => {
   assert.deepEqual(await store.once("pay/7").run(describe), ["pay/7", "pay/7"]);
 });
 
+test("a key with an unfilled placeholder is refused, unless it is trusted", async () => {
+  const store = open("memory:///");
+  const key = "pay/{order.id}";
+  await assert.rejects(store.once(key).run(never), withCode("InvalidName", /trustKey/));
+  await assert.rejects(store.each(key).run(["a"], never), withCode("InvalidName", /trustKey/));
+  assert.equal(await store.once(key, { trustKey: true }).run(() => 1), 1);
+  assert.equal((await store.once(key).inspect()).state, "done");
+});
+
 test("a key that was made from a missing value is refused, unless it is trusted", async () => {
   const store = open("memory:///");
 

@@ -74,10 +74,10 @@ export interface AttemptOptions extends LeaseOptions {
    */
   recordTimeoutMs?: number | undefined;
   /**
-   * Whether to accept a key containing a word such as "undefined", "null" or "[object Object]".
+   * Whether to accept a key containing a word such as "undefined", "null" or "[object Object]", or an unfilled
+   * placeholder such as "${order}".
    *
-   * By default, such a key is rejected with the code "InvalidName". It was probably built from a missing value, which
-   * would make unrelated calls share one result.
+   * By default, such a key is rejected with the code "InvalidName", because unrelated calls would share one result.
    */
   trustKey?: boolean | undefined;
   /**

@@ -59,11 +59,6 @@ def escape(text: str | bytes) -> str:
     return checked(_leaselock.escape_bytes(text))
 
 
-def refuse_missing_value(key: str) -> None:
-    """Raise `InvalidName` if the key contains a word such as "None"."""
-    checked(_leaselock.check_key(key))
-
-
 def check_key(key: str) -> None:
     """Raise `InvalidName` if the key looks like it was built incorrectly.
 
@@ -73,13 +68,8 @@ def check_key(key: str) -> None:
     """
     import re
 
+    checked(_leaselock.check_key(key))
     # Check for the bracket first. Few keys have one, and compiling a regex takes longer than running a payment.
-    if "{" in key and re.search(r"\{[A-Za-z_][^{}]*\}", key):
-        raise InvalidName(
-            f"the key {key!r} has a field that only a decorator fills in, so all callers would share one result: "
-            "use an f-string"
-        )
-    refuse_missing_value(key)
     if "<" in key and re.search(MEMORY_ADDRESS, key):
         raise InvalidName(f"the key {key!r} contains the memory address of an object: use the object's id instead")
 

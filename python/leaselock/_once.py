@@ -21,7 +21,7 @@ from ._calls import checked, exception_for, from_json, outcome_of, wait, wait_as
 from ._lease import ENCLOSING_RUNS, holders_of, kept_while_waiting
 from ._lease_options import ONCE_OPTIONS, Options
 from ._leaselock import Failure, OnceHandle, RunHandle, hold_during, quoted
-from ._names import check_key, fingerprint_json, refuse_missing_value
+from ._names import check_key, fingerprint_json
 from ._public_names import created_by, keep_first_namespace, without_annotations
 from ._results import decode_earlier_result, refuse_unstorable
 from ._run import new_run
@@ -300,7 +300,8 @@ class Once:
 
         Arguments that aren't in the key aren't compared between calls, unless
         the `fingerprint` function returns them. If the key uses none of the
-        arguments and there's no fingerprint, you get a `RuntimeWarning`.
+        arguments and there's no fingerprint, decorating raises `TypeError`,
+        unless you pass `trust_key`. With `once_per`, it only warns.
 
         If `work` has a `guard` parameter, it's passed the `Run`, which provides
         `key`, `token`, `attempt` and `check()`. Put `guard` first, so that type
@@ -334,14 +335,18 @@ class Once:
                 "a decorator's fingerprint must be a function of the arguments, "
                 "such as fingerprint=lambda order, amount: amount"
             )
-        if decorated.has_arguments and not template.fields and fingerprint is None:
+        is_trusted = self._options.get("trust_key")
+        if decorated.has_arguments and not template.fields and fingerprint is None and not is_trusted:
             message = (
                 f"the key {self.key!r} names no argument of the function, so every call will get the result of the "
                 "first: put the argument that identifies the work into the key, as in 'pay/{order}', "
-                "or pass a fingerprint"
+                "or pass a fingerprint, or trust_key=True if the arguments do not matter"
             )
+            if self._schedule is None:
+                raise TypeError(message)
+            # The period identifies a scheduled job's work, so its arguments may be just an event or a connection.
             warnings.warn(message, RuntimeWarning, stacklevel=2)
-        check = None if self._options.get("trust_key") else refuse_missing_value
+        check = None if is_trusted else check_key
 
         def once_for(arguments: Any, named: Any) -> Once:
             # Check again: the annotation may name a class that didn't exist yet when the function was decorated.

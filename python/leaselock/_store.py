@@ -186,9 +186,9 @@ class Store(BaseStore):
           JSON-serializable. `encode` converts the result to a JSON value, and
           `decode` converts that back to the result's class.
         - `trust_key`: if True, accept a key containing a word such as "None",
-          "null" or "undefined". By default such a key raises `InvalidName`,
-          because it was probably built from a missing value, and unrelated
-          calls would share it.
+          "null" or "undefined", or an unfilled placeholder such as "{order}".
+          By default such a key raises `InvalidName`, because unrelated calls
+          would share it. Also lets a decorator's key ignore all arguments.
         - `retention`: how many seconds a success counts for. After that, the
           next caller runs the work again. Defaults to None, which means
           forever. An expired result stays in the store until `Store.prune`

@@ -13,7 +13,7 @@ pub(crate) fn escape_bytes(text: &[u8]) -> Outcome<String> {
     Outcome::of(|| Ok(leaselock::escape(text)?))
 }
 
-/// Returns a failure if `key` appears to have been built from a missing value.
+/// Returns a failure if `key` has a missing value or an unfilled placeholder.
 #[pyfunction]
 pub(crate) fn check_key(key: &str) -> Option<Failure> {
     leaselock::once::check_key(key, MISSING_VALUES).err().map(Failure::from)

@@ -607,14 +607,29 @@ def test_escaped_value_that_only_resembles_a_missing_value_is_accepted(store, us
     assert store.once("pay/{user:escape}")(lambda user: 1)(user) == 1
 
 
-def test_constant_key_on_a_function_with_arguments_warns(store):
-    with pytest.warns(RuntimeWarning, match="names no argument") as warned:
+def test_braces_around_a_variable_are_refused_unless_they_are_trusted_or_escaped(store):
+    with pytest.raises(leaselock.InvalidName):
+        store.once("pay/{order}").run(never)
+    with pytest.raises(leaselock.InvalidName):
+        store.once("pay/{order}")(lambda order: never())("{id}")
+
+    assert store.once("pay/{order}", trust_key=True).run(lambda: 1) == 1
+    assert store.once("pay/{order}").forget(force=True)["result"] == 1
+    assert store.once("pay/{order:escape}")(lambda order: 2)("{id}") == 2
+    assert store.once("pay/{a3bb189e-8bf9-3888-9912-ace4e6543002}").run(lambda: 3) == 3
+
+
+def test_constant_key_on_a_function_with_arguments_is_refused(store):
+    with pytest.raises(TypeError):
         store.once("pay")(lambda order: order)
+    with pytest.warns(RuntimeWarning, match="names no argument") as warned:
+        store.once_per("report", "1h")(lambda event: None)
     assert warned[0].filename == __file__
 
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         store.once("pay")(lambda guard: None)
+        store.once("migrate", trust_key=True)(lambda database: None)
         store.once("pay/{order}")(lambda order, amount: None)
         store.once("pay", fingerprint=lambda order: order)(lambda order: None)
 

@@ -62,9 +62,9 @@ pub(crate) struct EachArgs {
     #[arg(hide_short_help = true)]
     pub(crate) retention: Option<Duration>,
 
-    /// Accept a PREFIX that contains a word such as null or None
+    /// Accept a PREFIX that contains a word such as null, or a {placeholder}
     ///
-    /// Such a word usually comes from a missing value, so it is refused by default.
+    /// These usually mean that a value is missing, so they are refused by default.
     #[arg(long, hide_short_help = true)]
     pub(crate) trust_key: bool,
 

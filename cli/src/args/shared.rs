@@ -160,9 +160,9 @@ pub(crate) struct KeyArgs {
     #[arg(help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) fingerprint: Option<String>,
 
-    /// Accept a key that contains a word such as null or None
+    /// Accept a key that contains a word such as null, or a {placeholder}
     ///
-    /// Such a word usually comes from a missing value, so it is refused by default.
+    /// These usually mean that a value is missing, so they are refused by default.
     #[arg(long, help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) trust_key: bool,
 }

@@ -1,4 +1,4 @@
-//! Tests for `LEASELOCK_KEY`, which a job sends to its payment provider.
+//! Tests that the key, which a job sends to its payment provider, tells different work apart.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -41,4 +41,17 @@ fn hold_reports_the_same_key() {
     hold.wait().unwrap();
 
     assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["key"], "billing@1576800000");
+}
+
+#[test]
+fn key_with_an_unfilled_placeholder_is_refused_unless_it_is_trusted() {
+    let sandbox = Sandbox::new();
+    let key = "pay/${order}";
+    assert_code(&sandbox.output(&["run", "--once", key, "--", "true"]), 64);
+    assert_code(&sandbox.output(&["each", key, "--", "true"]), 64);
+    assert!(sandbox.stored().is_empty());
+
+    assert_code(&sandbox.output(&["run", "--once", "--trust-key", key, "--", "true"]), 0);
+    assert_eq!(sandbox.state(key), "done");
+    assert_code(&sandbox.output(&["forget", "--force", key]), 0);
 }

@@ -14,7 +14,7 @@
 
 mod attempts;
 mod bytes;
-mod missing;
+mod key_check;
 #[cfg(feature = "schedule")]
 mod periods;
 mod run;
@@ -46,7 +46,7 @@ use crate::lease::state::{LeasePhase, not_held_error};
 use crate::primitives::methods::flush_method;
 use crate::primitives::once::attempts::AttemptLimits;
 pub use crate::primitives::once::bytes::Bytes;
-pub use crate::primitives::once::missing::check_key;
+pub use crate::primitives::once::key_check::check_key;
 #[cfg(feature = "schedule")]
 use crate::primitives::once::periods::{Entered, PeriodCall, WARNINGS};
 pub use crate::primitives::once::run::Run;
@@ -427,10 +427,10 @@ impl Once {
     }
 
     /// Sets whether to accept a key that contains a word such as `null` or `None`, as in
-    /// `migrations/7-not-null`.
+    /// `migrations/7-not-null`, or braces around a variable's name, as in `pay/{order}`.
     ///
-    /// By default such a key is rejected, because it was probably built from a missing value, and
-    /// unrelated requests would share its result.
+    /// By default such a key is rejected, because a value is probably missing or wasn't filled in,
+    /// and unrelated requests would share its result.
     ///
     /// # Examples
     /// ```

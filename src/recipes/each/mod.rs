@@ -212,8 +212,8 @@ impl Each {
         self
     }
 
-    /// Sets whether to accept a prefix that contains a word such as `null` or `None`. Items may
-    /// always contain such words. See [`Once::trust_key`](crate::once::Once::trust_key).
+    /// Sets whether to accept a prefix that contains a word such as `null`, or a placeholder such
+    /// as `{day}`. Items may always contain these. See [`Once::trust_key`](crate::once::Once::trust_key).
     #[must_use = "it returns the changed value"]
     pub fn trust_key(mut self, is_trusted: bool) -> Self {
         self.is_key_trusted = is_trusted;
