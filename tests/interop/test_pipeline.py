@@ -478,7 +478,7 @@ def test_odd_names_and_repeated_ones(lake):
 
     assert lake.start(*lake.inputs, "a.csv").code() == 0
     lake.expect_failure("is not UTF-8", os.fsdecode(b"K\xf6ln"))
-    lake.expect_failure("is empty", "")
+    lake.expect_failure("must be a relative path", "")
 
     lake.expect_whole()
     assert rows_in_pyarrow(lake) == len(lake.rows())
@@ -513,12 +513,19 @@ def test_what_the_page_says_of_names(lake):
     other.run(LOADER, lake.url, "in/a.csv")
     assert lake.rows() == rows
 
-    assert lake.start("./in/a.csv").code() == 0
-    assert lake.rows() == sorted(rows * 2)
-
-    os.rename(lake.file_of("./in/a.csv"), lake.file_of("in/b.csv"))
+    shutil.copy(lake.file_of("in/a.csv"), lake.file_of("in/b.csv"))
     lake.load("in/b.csv")
     assert lake.rows() == sorted(rows * 2)
+
+
+@on("directory")
+def test_second_spelling_of_a_path_is_refused(lake):
+    lake.load("in/a.csv")
+
+    for spelling in ["./in/a.csv", "in//a.csv", "in/../in/a.csv", f"{lake.host.folder}/in/a.csv"]:
+        lake.expect_failure("must be a relative path", spelling)
+
+    lake.expect_whole()
 
 
 def test_wrong_urls_are_refused_before_the_locks_are_opened(host):
