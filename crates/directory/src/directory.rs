@@ -19,12 +19,13 @@ use object_store::{
     Result,
 };
 
-use crate::error::{file_error, generic, is_missing_file, not_found};
+use crate::error::{DirectoryError, file_error, generic, is_missing_file, not_found};
 use crate::file_system::FileSystem;
 use crate::object::{self, DirectoryObject, ObservedObject, Staged};
 use crate::path::Root;
+use crate::spelling;
 use crate::threads::{IsAwaited, Threads, abandoned};
-use crate::version::NewVersion;
+use crate::version::{NewVersion, StoredVersion, Tag};
 
 const SWEEP_EVERY_SECONDS: u64 = 60;
 /// Bounds the memory used by `swept`. Forgetting a directory only costs an extra sweep.
@@ -55,7 +56,7 @@ impl Directory {
         options: &PutOptions,
         is_awaited: IsAwaited<'_>,
     ) -> Result<PutResult> {
-        let new = NewVersion::new(payload, &options.attributes)?;
+        let new = NewVersion::new(location.as_ref(), payload, &options.attributes)?;
         for _ in 1..MAX_PUT_ATTEMPTS {
             match self.try_put(location, &new, options, is_awaited) {
                 // Another process removed an empty directory that we were about to use. Retry.
@@ -77,6 +78,10 @@ impl Directory {
         let failed = |error| file_error(&object.path, error);
         while is_awaited() {
             let observed = object.observe().map_err(failed)?;
+            // Check the spelling. An update doesn't have to, because its ETag comes from a read.
+            if observed.is_some() && !matches!(options.mode, PutMode::Update(_)) {
+                current_version(&object, location)?;
+            }
             // Fail early if the condition is already false. Otherwise the rename decides who wins.
             check_mode(location, &options.mode, observed.as_ref())?;
             let written = match observed.as_ref().filter(|observed| !observed.is_empty()) {
@@ -101,7 +106,7 @@ impl Directory {
     ) -> Result<GetResult> {
         let object = self.object(location, false)?;
         let failed = |error| file_error(&object.path, error);
-        let Some((tag, version)) = object.current().map_err(failed)? else {
+        let Some((tag, version)) = current_version(&object, location)? else {
             return Err(not_found(location, format!("{:?} holds no object", object.path)));
         };
         let meta = version.object_meta(location.clone(), tag);
@@ -139,6 +144,8 @@ impl Directory {
         while is_awaited() {
             let observed = object.observe().map_err(failed)?.filter(|it| it.current().is_some());
             let observed = observed.ok_or_else(|| not_found(&location, "there is no object"))?;
+            // Check the spelling.
+            current_version(&object, &location)?;
             if object.delete(&observed).map_err(failed)? {
                 return Ok(location);
             }
@@ -204,6 +211,28 @@ impl Directory {
         }
         swept.insert(directory.to_owned(), now);
         Ok(())
+    }
+}
+
+/// Opens the current version of `object`, or returns `None` if there is none.
+///
+/// # Errors
+///
+/// Fails if the object belongs to a key that differs from `location` only in case.
+fn current_version(
+    object: &DirectoryObject<'_>,
+    location: &Path,
+) -> Result<Option<(Tag, StoredVersion)>> {
+    let failed = |error| file_error(&object.path, error);
+    let Some((tag, version)) = object.current().map_err(failed)? else { return Ok(None) };
+
+    let recorded = match version.key() {
+        Some(key) => Some(key.to_owned()),
+        None => spelling::other_name_on_disk(&object.path).map_err(failed)?,
+    };
+    match recorded.and_then(|recorded| spelling::respelled(location.as_ref(), &recorded)) {
+        Some(other) => Err(DirectoryError::OtherCase(location.to_string(), other).into()),
+        None => Ok(Some((tag, version))),
     }
 }
 

@@ -50,13 +50,17 @@ pub enum DirectoryError {
     /// The key can't be used for an object. The second field gives the reason.
     #[error("{0:?} cannot be stored in a directory: {1}")]
     IllegalKey(String, String),
+    /// The file system ignores case, and the key leads to the object of another key, which is the
+    /// second field.
+    #[error("{0:?} and {1:?} differ only in case, which this file system ignores")]
+    OtherCase(String, String),
 }
 
 impl From<DirectoryError> for Error {
     fn from(error: DirectoryError) -> Self {
         use DirectoryError::{
-            Absent, Damaged, IllegalKey, MountPoint, MountedBucket, Obstacle, OutsideRoot,
-            ShareMountPoint, ShareNotMounted,
+            Absent, Damaged, IllegalKey, MountPoint, MountedBucket, Obstacle, OtherCase,
+            OutsideRoot, ShareMountPoint, ShareNotMounted,
         };
         let source = error.clone().into();
         match error {
@@ -64,7 +68,7 @@ impl From<DirectoryError> for Error {
                 Self::NotFound { path: path.display().to_string(), source }
             }
             MountedBucket(..) | ShareMountPoint(_) => Self::NotSupported { source },
-            IllegalKey(..) => Self::Generic { store: STORE, source },
+            IllegalKey(..) | OtherCase(..) => Self::Generic { store: STORE, source },
             OutsideRoot(path) | MountPoint(path) | Obstacle(path) | Damaged(path, _) => {
                 Self::PermissionDenied { path: path.display().to_string(), source }
             }

@@ -10,6 +10,7 @@
 // - `directory`: writes, reads and deletes objects by key
 // - `path`: maps a key to a directory inside the root
 // - `shares`, `mount_table`: keep a new store off a share's mount point
+// - `spelling`: keeps keys that differ only in case apart
 // - `object`: manages one object's files, using renames to make updates atomic
 // - `version`: defines the format of a version file
 // - `threads`, `file_system`, `error`: shared by all of the above
@@ -27,6 +28,7 @@ mod path;
 #[cfg(test)]
 mod pauses;
 mod shares;
+mod spelling;
 mod threads;
 mod version;
 
@@ -96,12 +98,13 @@ const MAX_COARSE_LAG: Duration = Duration::from_secs(2);
 ///   has cached a negative lookup. On NFS this relies on the `cto` mount option, which is the
 ///   default.
 /// - Every user of the directory can use every object in it, regardless of who created the object.
+/// - Keys that differ only in case never share an object. On a file system that ignores case, the
+///   second key fails with [`DirectoryError::OtherCase`].
 ///
 /// # Not guaranteed
 ///
 /// - None of the above holds for a bucket that is mounted as a directory. The store refuses such
 ///   mounts if it recognises them by name.
-/// - On a case-insensitive file system, objects whose names differ only by case aren't kept apart.
 /// - Plain files aren't accessible. A file that you put in the directory yourself is not an object.
 ///
 /// # Symbolic links and mounts

@@ -17,6 +17,7 @@ use crate::error::{file_error, found};
 use crate::file_system::is_mount_point;
 use crate::object::{DirectoryObject, OBJECT, RESERVED};
 use crate::path::NAME_MAX;
+use crate::spelling;
 
 /// Number of directory entries that are read and sorted together.
 const NAMES_PER_BATCH: usize = 1024;
@@ -26,6 +27,7 @@ const STEPS_PER_PAGE: usize = 32;
 
 /// An in-progress, depth-first listing of a directory tree.
 pub(crate) struct Walk {
+    prefix: Path,
     /// A stack of open directories. The last is being read, and the others are its ancestors.
     folders: Vec<Folder>,
 }
@@ -33,7 +35,8 @@ pub(crate) struct Walk {
 impl Walk {
     /// Starts listing the objects whose keys begin with `{prefix}/{start}`.
     pub(crate) fn begin(directory: &Directory, prefix: Path, start: String) -> Result<Self> {
-        Ok(Self { folders: Folder::open(directory, prefix, start)?.into_iter().collect() })
+        let folders = Folder::open(directory, prefix.clone(), start)?.into_iter().collect();
+        Ok(Self { prefix, folders })
     }
 
     pub(crate) fn is_finished(&self) -> bool {
@@ -46,11 +49,13 @@ impl Walk {
         for _ in 0..STEPS_PER_PAGE {
             let Some(folder) = self.folders.last_mut() else { break };
             match folder.step(directory)? {
-                Step::Object(object) => objects.push(object),
+                Step::Object(object) if object.location.prefix_matches(&self.prefix) => {
+                    objects.push(object);
+                }
                 Step::Folder(prefix) => {
                     self.folders.extend(Folder::open(directory, prefix, String::new())?);
                 }
-                Step::Nothing => {}
+                Step::Object(_) | Step::Nothing => {}
                 Step::End => {
                     self.folders.pop();
                 }
@@ -65,12 +70,14 @@ impl Directory {
     pub(crate) fn list_level(&self, prefix: Path) -> Result<ListResult> {
         let mut objects = Vec::new();
         let mut common_prefixes = Vec::new();
-        if let Some(mut folder) = Folder::open(self, prefix, String::new())? {
+        if let Some(mut folder) = Folder::open(self, prefix.clone(), String::new())? {
             loop {
                 match folder.step(self)? {
-                    Step::Object(object) => objects.push(object),
+                    Step::Object(object) if object.location.prefix_matches(&prefix) => {
+                        objects.push(object);
+                    }
                     Step::Folder(below) if self.has_objects(&below)? => common_prefixes.push(below),
-                    Step::Folder(_) | Step::Nothing => {}
+                    Step::Object(_) | Step::Folder(_) | Step::Nothing => {}
                     Step::End => break,
                 }
             }
@@ -93,6 +100,7 @@ impl Directory {
 
 /// The result of one step through a directory.
 enum Step {
+    /// If the file system ignores case, the object may be outside the prefix that is being listed.
     Object(ObjectMeta),
     Folder(Path),
     Nothing,
@@ -150,10 +158,14 @@ impl Folder {
         }
 
         let object = DirectoryObject { path: file.path(), file_system: &directory.file_system };
-        match object.current().map_err(|error| file_error(&object.path, error))? {
-            Some((tag, version)) => Ok(Step::Object(version.object_meta(location, tag))),
-            None => Ok(Step::Nothing),
-        }
+        let current = object.current().map_err(|error| file_error(&object.path, error))?;
+        let Some((tag, version)) = current else { return Ok(Step::Nothing) };
+
+        // If the file system ignores case, `pay/1` and `Pay/2` share a folder. Report each object
+        // under the key that can read it.
+        let respelled = version.key().and_then(|key| spelling::respelled(location.as_ref(), key));
+        let location = respelled.and_then(|key| Path::parse(key).ok()).unwrap_or(location);
+        Ok(Step::Object(version.object_meta(location, tag)))
     }
 
     /// Reads the next batch of entries, keeping those that match `start` and aren't reserved.

@@ -68,6 +68,8 @@ struct Head {
     /// The size of the body in bytes.
     size: u64,
     attributes: BTreeMap<String, String>,
+    /// The key that the version was written under. Not every writer records it.
+    key: Option<String>,
 }
 
 #[derive(Debug)]
@@ -86,8 +88,12 @@ pub(crate) struct StoredVersion {
 pub(crate) struct NewVersion(PutPayload);
 
 impl NewVersion {
-    pub(crate) fn new(body: PutPayload, attributes: &Attributes) -> Result<Self, Error> {
-        let head = Head { size: body.content_length() as u64, attributes: encode(attributes)? };
+    pub(crate) fn new(key: &str, body: PutPayload, attributes: &Attributes) -> Result<Self, Error> {
+        let head = Head {
+            size: body.content_length() as u64,
+            attributes: encode(attributes)?,
+            key: Some(key.to_owned()),
+        };
         let line = serde_json::to_string(&head).map_err(generic)? + "\n";
         if line.len() as u64 > LONGEST_HEAD {
             return Err(Error::NotSupported { source: "the attributes exceed 1 MiB".into() });
@@ -186,6 +192,11 @@ impl StoredVersion {
         Ok(body.into())
     }
 
+    /// Returns the key that the version was written under, if it records one.
+    pub(crate) fn key(&self) -> Option<&str> {
+        self.head.key.as_deref()
+    }
+
     pub(crate) fn attributes(&self) -> Attributes {
         decode(&self.head.attributes)
     }
@@ -233,7 +244,7 @@ mod tests {
     fn attributes_that_no_reader_would_take_are_not_written() {
         let value = "x".repeat(LONGEST_HEAD as usize);
         let attributes = Attributes::from_iter([(Attribute::ContentType, value)]);
-        assert!(NewVersion::new(PutPayload::new(), &attributes).is_err());
+        assert!(NewVersion::new("a", PutPayload::new(), &attributes).is_err());
     }
 
     #[test]

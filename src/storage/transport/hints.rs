@@ -131,6 +131,11 @@ fn explain_directory_error(error: &DirectoryError) -> Error {
             UnreadableRecord,
             "stop all processes that use that path before you repair it",
         ),
+        DirectoryError::OtherCase(..) => explained(
+            InvalidName,
+            "use the same spelling for the same thing, or keep the store in a bucket or on a \
+             case-sensitive file system",
+        ),
         // Omit the key. The caller adds it to the message, and it may be very long.
         DirectoryError::IllegalKey(_, reason) => {
             let message = "a directory store does not allow this object name";

@@ -5,6 +5,7 @@
 
 mod listing;
 mod processes;
+mod spelling;
 
 use std::fs;
 use std::fs::Permissions;
