@@ -327,6 +327,8 @@ has_package() { # package
             return
             ;;
         build-essential) program=cc ;;
+        exfat-fuse) program=mount.exfat-fuse ;;
+        exfatprogs) program=mkfs.exfat ;;
         fontconfig) program=fc-list ;;
         default-jre-headless) program=java ;;
         gcc-mingw-w64-x86-64-win32) program=x86_64-w64-mingw32-gcc ;;

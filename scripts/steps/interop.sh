@@ -10,8 +10,8 @@ shell-recipes() (
 )
 
 # Mounting the directories requires root.
-step directories "Tests locks in a directory on a network share, and after a power failure" \
-    suite=interop root_packages="sshfs openssh-server"
+step directories "Tests locks in a directory on a network share, on exFAT, and after a power failure" \
+    suite=interop root_packages="sshfs openssh-server exfat-fuse exfatprogs"
 directories() {
     build
     tests/interop/directories.sh "$leaselock"

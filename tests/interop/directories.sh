@@ -309,6 +309,32 @@ power() { # file system
     echo "$kind: the lock and its token survive 10 power failures"
 }
 
+# exFAT ignores case, as macOS does by default.
+case_insensitive() {
+    local store=$work/mount-exfat device
+    mkdir "$store"
+    truncate -s 64M "$work/exfat"
+    mkfs.exfat "$work/exfat" >/dev/null
+    device=$(losetup --find --show "$work/exfat")
+    mount.exfat-fuse "$device" "$store" &>/dev/null
+    # The device stays attached until the file system is unmounted.
+    losetup --detach "$device"
+
+    expect 0 "$store" run --once pay/Ab -- true
+    expect 0 "$store" run --once PAY/other -- true
+    for key in pay/aB Pay/Ab pay/other; do
+        expect 64 "$store" run --once "$key" -- true
+    done
+    [[ $("$leaselock" --store "file://$store" ls --once --names | LC_ALL=C sort) == $'PAY/other\npay/Ab' ]] ||
+        fail "exFAT: the keys are listed in another spelling"
+
+    # A record need not contain its key.
+    sed -i '1s/,"key":"[^"]*"//' "$store"/pay/Ab.lock#/v.*
+    expect 64 "$store" run --once pay/aB -- true
+    expect 0 "$store" run --once pay/Ab -- false
+    echo "exFAT: keys that differ in case share no record"
+}
+
 if [[ $(id -u) != 0 ]]; then
     missing "shared directories and power failures: they need root"
     exit
@@ -332,4 +358,9 @@ if [[ -e /dev/loop-control ]]; then
     done
 else
     missing "power failures: there are no loop devices"
+fi
+if command -v mount.exfat-fuse >/dev/null && [[ -e /dev/loop-control && -e /dev/fuse ]]; then
+    case_insensitive
+else
+    missing "a file system that ignores case: exfat-fuse, FUSE or loop devices are missing"
 fi
