@@ -69,4 +69,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "true",
         )],
     },
+    Mutant {
+        name: "other-case-shares-record",
+        mistake: "if the file system ignores case, pay/aB gets the result of pay/Ab",
+        caught_by: Rust(
+            "directory",
+            "spelling::second_spelling_cannot_read_replace_or_delete_the_object",
+        ),
+        edits: &[replace("crates/directory/src/spelling.rs", "key == recorded", "true")],
+    },
 ];

@@ -180,4 +180,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "retention.saturating_sub(store.margin)",
         )],
     },
+    Mutant {
+        name: "same-key-in-every-period",
+        mistake: "a provider takes a scheduled job's next charge for a duplicate",
+        caught_by: Rust(
+            "it",
+            "primitives::periods::key_is_the_same_in_each_attempt_and_differs_in_each_period",
+        ),
+        edits: &[replace("src/lease/guard.rs", "stored_start.micros().div_euclid(1_000_000)", "0")],
+    },
 ];
