@@ -241,9 +241,11 @@ async fn answer(record: &RecordHandle, query: &Query, timeout: Duration) -> Resu
             store.ensure_verified().await?;
             Ok(QueryResult::StoreChecked)
         }
-        // A lease or stored result looks expired by our wall clock, and the store's time may prove
-        // it. This can't fail: if the time is unknown, the machine just waits longer.
-        Query::StoreTime => Ok(QueryResult::StoreTime(store.fetch_time(timeout).await)),
+        // A lease or stored result looks expired, and the store's time may prove it. This can't
+        // fail: if the time is unknown, the machine just waits longer.
+        Query::StoreTime(unconfirmed) => {
+            Ok(QueryResult::StoreTime(store.fetch_time(*unconfirmed, timeout).await))
+        }
         // We're about to create the record, and its tokens must start above those of any earlier
         // record with this name.
         Query::InitialToken(store_time) => {

@@ -17,9 +17,10 @@ pub(crate) async fn fetch_store_time(
     snapshot: &mut Snapshot,
     timeout: Duration,
 ) {
-    // Fetch only if something looks expired by the local wall clock, and at most once per snapshot.
-    if snapshot.needs_store_time(store.clock.now().wall, store.time_margin()) {
-        snapshot.on_store_time(store.fetch_time(timeout).await);
+    // Fetch only if something looks expired, and at most once per snapshot.
+    let (now, margin) = (store.clock.now(), store.time_margin());
+    if snapshot.needs_store_time(now.wall, margin) || snapshot.has_unconfirmed_expiry(now, margin) {
+        snapshot.on_store_time(store.fetch_time(snapshot.store_time(), timeout).await);
     }
 }
 

@@ -59,6 +59,8 @@ impl TicketProbe<'_> {
 
         if freshness == Freshness::MayBeCached && is_usable {
             let now = record.store().clock.now();
+            let needs_confirmation = self.store_clock
+                && cached.has_unconfirmed_expiry(now, record.store().time_margin());
             match self.status(record, &cached, now) {
                 // A ticket never reopens, so the snapshot's age doesn't matter.
                 TicketStatus::Ended | TicketStatus::Closed => return Ok(None),
@@ -67,7 +69,7 @@ impl TicketProbe<'_> {
                     // next renewal is due, we have to read to see whether it happened. Otherwise
                     // we'd keep reporting the same `renewed_by`, which is now in the past.
                     let liveness = self.liveness(&cached, until);
-                    if now.boot < liveness.renewed_by {
+                    if now.boot < liveness.renewed_by && !needs_confirmation {
                         return Ok(Some(liveness));
                     }
                 }
@@ -140,6 +142,13 @@ impl TicketProbe<'_> {
         let margin = if self.store_clock { Some(record.store().time_margin()) } else { None };
         // The entry in a ticket's record is never under another ticket.
         let no_tickets = TicketStatuses::new();
+        // An unconfirmed time can't prove an expiry, but it tells us when to look again.
+        if let Some(evidence) = snapshot.evidence_if_confirmed(now, margin, &no_tickets)
+            && let alive @ TicketStatus::Open(Expiry::AliveUntil(_)) =
+                ticket::status(snapshot.record(), &evidence)
+        {
+            return alive;
+        }
         ticket::status(snapshot.record(), &snapshot.evidence(now, margin, &no_tickets))
     }
 

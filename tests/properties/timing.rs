@@ -350,7 +350,8 @@ fn takeover_is_too_early_only_if_clocks_exceed_the_margin() {
 fn extrapolated_probe_bounds_a_clock_that_differs_by_13_percent() {
     let kept = Duration::from_secs(30);
     let (stamp, at) = (WallTime::from_micros(1_795_000_000_000_000), BootTime::new(kept));
-    let probe = proto::storage::StoreTimeBounds { at_least: stamp, at_most: stamp, at };
+    let probe =
+        proto::storage::StoreTimeBounds { at_least: stamp, at_most: stamp, at, is_confirmed: true };
     let passed = kept - Duration::from_millis(1);
     let now = probe.extrapolate_to(at.plus(passed)).expect("is kept");
     assert!(now.at_least <= stamp.plus(passed.mul_f64(0.9 / 1.02)), "{now:?}");

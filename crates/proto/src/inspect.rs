@@ -693,7 +693,12 @@ mod tests {
     fn read_after(record: &Record, age: Duration) -> LockInfo {
         let written = record.holders[0].renewed_at;
         let now = written.plus(age);
-        let store_time = StoreTimeBounds { at_least: now, at_most: now, at: BootTime::default() };
+        let store_time = StoreTimeBounds::from_date(
+            now,
+            Duration::ZERO,
+            BootTime::default(),
+            BootTime::default(),
+        );
         LockInfo::from_record("a", record, Some(written), Some(store_time))
     }
 

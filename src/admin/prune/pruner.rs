@@ -16,13 +16,13 @@ use proto::protocol::prune::{KeptReason, Rules, Verdict, decide};
 use proto::record::{Kind, Mode, Record, Ticket};
 use proto::storage::{Read, StoreTimeBounds};
 use proto::types::error::{ErrorKind, Result};
+use tokio::sync::Mutex;
 
 use crate::admin::prune::options::PruneOptions;
 use crate::admin::prune::report::{PruneOutcome, PruneProgress, PrunedKind};
 use crate::driver::RecordHandle;
 use crate::driver::client::Client;
 use crate::driver::ticket_probe::{Freshness, TicketProbe};
-use crate::runtime::mutex::Mutex;
 use crate::storage::key;
 use crate::storage::probes::delete::DeletionCheck;
 use crate::storage::records::delete::Deletion;
@@ -35,8 +35,8 @@ pub(super) struct Pruner {
     is_dry_run: bool,
     check: DeletionCheck,
     progress: PruneProgress,
-    /// The cached time of a store whose responses have no dates. Fetching it for every object would
-    /// be too expensive.
+    /// The cached time of a store whose responses have no confirmed dates. Fetching it for every
+    /// object would be too expensive. Locked during a fetch, so that concurrent objects share it.
     store_time: Mutex<Option<StoreTimeBounds>>,
 }
 
@@ -362,8 +362,10 @@ impl Pruner {
         let store = self.store();
         let last_modified = read.last_modified?;
         let bounds = match read.now {
-            Some(bounds) => bounds,
-            None => self.time_without_dates().await?,
+            Some(bounds) if bounds.is_confirmed => bounds,
+            // The store's dates are missing or contradict each other.
+            None if store.dates_its_responses() => return None,
+            unconfirmed => self.fetch_time(unconfirmed).await?,
         };
 
         let now = store.clock.now();
@@ -376,16 +378,15 @@ impl Pruner {
         })
     }
 
-    /// Returns the current time of a store whose responses have no dates, extrapolating from the
-    /// cached time when possible.
-    async fn time_without_dates(&self) -> Option<StoreTimeBounds> {
+    /// Returns the current time of a store whose responses have no confirmed dates, extrapolating
+    /// from the cached time when possible.
+    async fn fetch_time(&self, unconfirmed: Option<StoreTimeBounds>) -> Option<StoreTimeBounds> {
         let store = self.store();
-        let known = *self.store_time.lock();
+        let mut known = self.store_time.lock().await;
         if let Some(now) = known.and_then(|known| known.extrapolate_to(store.clock.now().boot)) {
             return Some(now);
         }
-        let fetched = store.fetch_time(DEFAULT_REQUEST_TIMEOUT).await;
-        *self.store_time.lock() = fetched;
-        fetched
+        *known = store.fetch_time(unconfirmed, DEFAULT_REQUEST_TIMEOUT).await;
+        *known
     }
 }

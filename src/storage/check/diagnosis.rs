@@ -29,8 +29,8 @@ use crate::storage::check::advice;
 pub use crate::storage::check::advice::{Feature, Status, Support};
 use crate::storage::check::cache;
 use crate::storage::check::leftovers;
-use crate::storage::check::providers;
 use crate::storage::transport::error::{MissingETag, RequestError};
+use crate::storage::transport::providers;
 use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
 
 /// The result of one step of the store check.

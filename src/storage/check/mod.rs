@@ -10,7 +10,6 @@
 //! - [`replica`] warns if the bucket is a replica of another.
 //! - [`diagnosis`] builds the full report for users. [`advice`] adds which features work, based on
 //!   the results of the [`probes`](super::probes).
-//! - [`providers`] holds what we know about specific providers.
 
 pub(super) mod advice;
 mod cache;
@@ -19,6 +18,5 @@ pub mod diagnosis;
 mod leftovers;
 mod own_client;
 mod proof;
-mod providers;
 pub(super) mod replica;
 pub(super) mod verifier;

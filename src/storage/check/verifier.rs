@@ -5,8 +5,8 @@
 //! test the store on scratch objects before relying on it. There are three checks:
 //!
 //! - The *full check* races concurrent writers, and takes about 700 requests. The races are skipped
-//!   for endpoints that [`providers`](crate::storage::check::providers) recognises. A store that
-//!   has passed is *verified*, which is required before any write that adds a holder.
+//!   for endpoints that [`providers`](crate::storage::transport::providers) recognises. A store
+//!   that has passed is *verified*, which is required before any write that adds a holder.
 //! - The *short check* only tests conditions sequentially, and takes about 10 requests. That's
 //!   enough for writes that add no holder, such as a renewal or a break. They still need to know
 //!   the store's *dialect* (its quirks), chiefly whether it wants ETags quoted or unquoted.

@@ -1,18 +1,25 @@
 //! Stands in for our HTTP connector in the simulation, which doesn't use HTTP.
 
-use http::Extensions;
+use http::{Extensions, Uri};
 
 use crate::runtime::clock::{BootTime, WallTime};
 use crate::storage::time::date_monitor::DateMonitor;
 use crate::storage::transport::response::{Exchange, ObservedResponse, SharedExchange};
 
 /// Reports requests to a simulated cloud, and the dates of their responses, to the library.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct SimulatedConnector {
+    endpoint: Uri,
     dates: DateMonitor,
 }
 
 impl SimulatedConnector {
+    /// Creates a connector whose responses appear to come from the URL `endpoint`. The library
+    /// confirms their dates unless that's a cloud provider's own endpoint.
+    pub fn new(endpoint: &'static str) -> Self {
+        Self { endpoint: Uri::from_static(endpoint), dates: DateMonitor::default() }
+    }
+
     /// Records that the request with these `extensions` has been sent.
     pub fn on_send(&self, extensions: &Extensions) {
         if let Some(exchange) = extensions.get::<SharedExchange>() {
@@ -31,7 +38,12 @@ impl SimulatedConnector {
     ) {
         let now = self.dates.on_response(date, sent, received);
         if let Some(exchange) = extensions.get::<SharedExchange>() {
-            exchange.lock().response = Some(ObservedResponse { now, ..Default::default() });
+            exchange.lock().response = Some(ObservedResponse {
+                now,
+                uri: self.endpoint.clone(),
+                requires_valid_certificate: true,
+                ..Default::default()
+            });
         }
     }
 }

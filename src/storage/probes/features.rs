@@ -134,7 +134,7 @@ impl RecordStore {
             return Err(unfit("the store does not report when an object was written"));
         };
         let Some(response) = &object.response else {
-            let now = self.fetch_time(CHECK_REQUEST_TIMEOUT).await;
+            let now = self.fetch_time(None, CHECK_REQUEST_TIMEOUT).await;
             return now
                 .map(drop)
                 .ok_or_else(|| unfit("the store does not report a consistent time"));

@@ -38,6 +38,7 @@ use proto::types::token::FencingToken;
 use tokio::sync::OnceCell;
 
 use crate::runtime::clock::{BootTime, Clock, WallTime};
+use crate::storage::backend::Backend;
 use crate::storage::backend::identity::StoreIdentity;
 use crate::storage::backend::version::{last_modified, version_of};
 use crate::storage::check::diagnosis::{Diagnosis, Steps};
@@ -644,10 +645,24 @@ impl RecordStore {
         }
     }
 
-    /// Fetches the store's time, which may take requests. Returns `None` if there's no trustworthy
-    /// time, and always for cloud stores, whose time arrives in [`Read::now`].
-    pub(crate) async fn fetch_time(&self, timeout: Duration) -> Option<StoreTimeBounds> {
-        self.store_clock.fetch(&self.transport, timeout).await
+    /// Fetches a time that can prove an expiry, which may take requests. `from_response` is the
+    /// [`Read::now`] that needs confirming, if any. Returns `None` if there's no trustworthy time.
+    pub(crate) async fn fetch_time(
+        &self,
+        from_response: Option<StoreTimeBounds>,
+        timeout: Duration,
+    ) -> Option<StoreTimeBounds> {
+        match from_response {
+            Some(time) if time.is_confirmed => Some(time),
+            Some(_) => self.store_clock.fetch_by_probe(&self.transport, timeout).await,
+            None => self.store_clock.fetch(&self.transport, timeout).await,
+        }
+    }
+
+    /// Whether the store reports its time in responses. If so, a read without [`Read::now`] means
+    /// that its clock can't be used.
+    pub(crate) fn dates_its_responses(&self) -> bool {
+        matches!(self.transport.backend(), Backend::Cloud { .. })
     }
 
     /// Determines the store's time by writing a scratch object, reading its `Last-Modified` and

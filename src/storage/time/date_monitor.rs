@@ -74,7 +74,7 @@ struct OffsetRange {
 
 impl DateMonitor {
     /// Records a response's `Date`, given when the request was `sent` and the response `received`.
-    /// Returns bounds on the store's time, or `None` while we distrust its clock.
+    /// Returns unconfirmed bounds on the store's time, or `None` while we distrust its clock.
     #[cfg(any(feature = "__http", feature = "__internals"))]
     pub(in crate::storage) fn on_response(
         &self,
@@ -83,7 +83,7 @@ impl DateMonitor {
         received: BootTime,
     ) -> Option<StoreTimeBounds> {
         let now = StoreTimeBounds::from_date(date, DATE_MARGIN, sent, received);
-        self.observe(now).then_some(now)
+        self.observe(now).then_some(StoreTimeBounds { is_confirmed: false, ..now })
     }
 
     /// Records the `bounds` derived from one date. Returns whether we trust the store's clock.

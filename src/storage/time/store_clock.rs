@@ -15,6 +15,10 @@
 //! | memory | our wall clock, which also timestamps the objects | none |
 //! | directory | the file system's timestamp on a temporary file | no object request |
 //! | custom | a *probe*: we write a scratch object and read its `Last-Modified` | three requests |
+//!
+//! A proxy may write the `Date` header by its own clock, and a contender on the proxy's host shares
+//! that clock. So unless a date comes from a cloud provider's own endpoint, it's *unconfirmed*: it
+//! only suggests that something has expired, and a probe has to prove it (hazard H44).
 
 use std::time::Duration;
 
@@ -23,7 +27,7 @@ use proto::storage::StoreTimeBounds;
 use proto::types::error::{Error, ErrorKind, Result};
 
 use crate::platform::DirectoryStore;
-use crate::runtime::clock::{self, ClockReading, WallTime};
+use crate::runtime::clock::{self, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::storage::backend::Backend;
 use crate::storage::backend::version::last_modified;
@@ -36,8 +40,8 @@ const WALL_TICK: Duration = Duration::from_micros(1);
 /// small limit would do.
 const MAX_PROBE_BYTES: usize = 1024;
 
-/// The clock of a store whose responses carry no dates. For a cloud store, the connector reads and
-/// monitors the dates instead.
+/// The store's clock, as read by other means than the dates of responses. The connector reads and
+/// monitors those.
 #[derive(Debug, Default)]
 pub(in crate::storage) struct StoreClock {
     /// Suppresses the time for an hour after the store's dates contradict each other.
@@ -81,7 +85,7 @@ impl StoreClock {
         let (date, max_lag) = match transport.backend() {
             // The caller already has the date from its own response, if it was trustworthy.
             Backend::Cloud { .. } => return None,
-            Backend::Custom => return self.fetch_by_probe(transport, asked, timeout).await,
+            Backend::Custom => return self.fetch_by_probe(transport, timeout).await,
             Backend::Memory => (asked.wall, WALL_TICK),
             Backend::Directory(directory) => {
                 // Get the lag after the date, because only a date reveals whether this file system
@@ -98,16 +102,17 @@ impl StoreClock {
         self.monitor.observe(now).then_some(now)
     }
 
-    /// Fetches the time of a user-supplied store, which exposes it only through `Last-Modified`.
+    /// Fetches the store's time from the `Last-Modified` of a new object.
     ///
     /// Returns `None` if the probe fails, for example without write permission, or while we
     /// distrust the store's dates. A contender must then watch the lease for its whole TTL.
-    async fn fetch_by_probe(
+    pub(in crate::storage) async fn fetch_by_probe(
         &self,
         transport: &Transport,
-        asked: ClockReading,
         timeout: Duration,
     ) -> Option<StoreTimeBounds> {
+        let asked = transport.clock().now();
+
         // Use the cached probe until it's too old to extrapolate from.
         let cached = *self.cached_probe.lock();
         if let Some(now) = cached.and_then(|cached| cached.extrapolate_to(asked.boot)) {

@@ -122,7 +122,7 @@ impl Checker {
             tickets: Tickets::default(),
             is_calm: plan.is_calm,
             listings_tell_ages: plan.store.dates_objects,
-            answers_have_dates: plan.store.cloud.is_some(),
+            answers_have_dates: plan.store.cloud.is_some() && !plan.store.behind_proxy,
             period: plan.once.and_then(|once| once.period),
         }
     }

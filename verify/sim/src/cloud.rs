@@ -20,6 +20,14 @@ impl Cloud {
         self == Self::S3
     }
 
+    pub(crate) fn own_endpoint(self) -> &'static str {
+        match self {
+            Self::S3 => "https://s3.amazonaws.com",
+            Self::Azure => "https://account.blob.core.windows.net",
+            Self::Google => "https://storage.googleapis.com",
+        }
+    }
+
     /// Returns how far a response's date lags the clock that timestamps objects.
     pub(crate) fn date_lag(self, is_success: bool, rng: &mut SmallRng) -> Duration {
         match self {

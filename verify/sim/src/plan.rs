@@ -218,6 +218,8 @@ pub(crate) struct StorePlan {
     /// The cloud whose dates and versions the store imitates. `None` models a user's own
     /// `ObjectStore`, whose responses have no dates.
     pub(crate) cloud: Option<Cloud>,
+    /// Whether processes reach the cloud through a proxy, and so have to confirm its dates.
+    pub(crate) behind_proxy: bool,
     /// Whether objects have a last-modified time.
     pub(crate) dates_objects: bool,
     /// Whether timestamps are rounded down to whole seconds.
@@ -457,6 +459,14 @@ impl StorePlan {
     /// Returns the store's clock, which never jumps.
     pub(crate) fn clock(&self) -> ClockControl {
         ClockControl::new(Duration::ZERO, self.rate, Duration::ZERO, EPOCH + self.wall_offset)
+    }
+
+    /// Returns the URL from which the store's responses appear to come.
+    pub(crate) fn endpoint(&self) -> &'static str {
+        match self.cloud {
+            Some(cloud) if !self.behind_proxy => cloud.own_endpoint(),
+            _ => "https://proxy.test",
+        }
     }
 
     fn set_cloud(&mut self, cloud: Option<Cloud>) {

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use futures::task::AtomicWaker;
+use leaselock::internals::SimulatedConnector;
 use leaselock::quorum::Quorum;
 use leaselock::{Store, StoreBuilder, TaskRuntime as LibraryRuntime};
 use tokio::runtime::{Builder, Runtime};
@@ -162,7 +163,7 @@ fn store_builder(plan: &Plan, clock: &SimClock, incarnation: u32, role: Role) ->
         process: clock.process,
         incarnation,
         role,
-        connector: Arc::default(),
+        connector: Arc::new(SimulatedConnector::new(plan.store.endpoint())),
     });
     let builder = Store::from_object_store(Arc::clone(&objects) as _)
         .conditional_delete(objects)

@@ -251,8 +251,8 @@ pub struct Write {
 pub enum Query {
     /// Check that the store's conditional writes are atomic.
     CheckStore,
-    /// Get the store's current time.
-    StoreTime,
+    /// Get the store's current time, confirmed. Carries the unconfirmed time, if there is one.
+    StoreTime(Option<StoreTimeBounds>),
     /// Get the initial token for a new record. Carries the store's time, if known.
     InitialToken(Option<StoreTimeBounds>),
     /// Renew one of our tickets with the full TTL from its name, because a guard will rely on it.

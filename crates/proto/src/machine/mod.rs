@@ -1071,7 +1071,7 @@ impl RecordMachine {
             }
             // A permanent error fails only the acquisition that sent the query. The rest may not
             // need its result.
-            Query::StoreTime
+            Query::StoreTime(_)
             | Query::InitialToken(_)
             | Query::ExtendTicket(_)
             | Query::CheckTickets { .. } => {

@@ -13,7 +13,10 @@ use std::time::Duration;
 use crate::inspect::LockInfo;
 use crate::machine::errors::unreadable;
 use crate::machine::op::OpId;
-use crate::protocol::expiry::{Evidence, Observations, StoreTime, TicketStatuses, takeover_delay};
+use crate::protocol::expiry::{
+    Evidence, Expiry, ExpiryRule, Observations, StoreTime, TicketStatuses, check_expiry,
+    takeover_delay,
+};
 use crate::protocol::late_creation;
 use crate::record::salvage::SalvagedFields;
 use crate::record::{HolderEntry, Record, RecordError};
@@ -248,14 +251,55 @@ impl Snapshot {
     /// Returns the evidence from which the protocol decides whether an entry has expired.
     ///
     /// `margin` is the inaccuracy of the store's `Last-Modified` times. If it is `None`, the
-    /// store's clock isn't used, and only our own observations can prove an expiry.
+    /// store's clock isn't used, and only our own observations can prove an expiry. The same holds
+    /// while the store's time is unconfirmed (hazard H44).
     pub fn evidence<'a>(
         &'a self,
         now: ClockReading,
         margin: Option<Duration>,
         tickets: &'a TicketStatuses,
     ) -> Evidence<'a> {
-        let store = self.store_time.zip(margin).map(|(bounds, margin)| StoreTime {
+        let confirmed = self.store_time.filter(|time| time.is_confirmed);
+        self.evidence_with(confirmed, now, margin, tickets)
+    }
+
+    /// Returns the evidence that we would have if the store confirmed our unconfirmed time. Returns
+    /// `None` if there is no such time, or if we've already asked.
+    ///
+    /// Use this only to decide whether and when to ask. It must never end a lease or a result.
+    pub fn evidence_if_confirmed<'a>(
+        &'a self,
+        now: ClockReading,
+        margin: Option<Duration>,
+        tickets: &'a TicketStatuses,
+    ) -> Option<Evidence<'a>> {
+        let time = self.store_time?;
+        if time.is_confirmed || self.has_queried_store_time {
+            return None;
+        }
+        Some(self.evidence_with(Some(time), now, margin, tickets))
+    }
+
+    /// Whether an unconfirmed time is the only sign that a holder's lease has expired.
+    pub fn has_unconfirmed_expiry(&self, now: ClockReading, margin: Duration) -> bool {
+        let no_tickets = TicketStatuses::new();
+        let Some(evidence) = self.evidence_if_confirmed(now, Some(margin), &no_tickets) else {
+            return false;
+        };
+        self.record().into_iter().flat_map(|record| &record.holders).any(|entry| {
+            entry.own_ttl().is_some()
+                && check_expiry(entry, &evidence) == Expiry::Expired(ExpiryRule::StoreClock)
+        })
+    }
+
+    fn evidence_with<'a>(
+        &'a self,
+        store_time: Option<StoreTimeBounds>,
+        now: ClockReading,
+        margin: Option<Duration>,
+        tickets: &'a TicketStatuses,
+    ) -> Evidence<'a> {
+        let store = store_time.zip(margin).map(|(bounds, margin)| StoreTime {
             at_least: bounds.at_least,
             at: bounds.at,
             // Our wall clock at the moment when we learned the store's time.
@@ -399,7 +443,8 @@ impl Snapshot {
     /// Stores the result of a query for the store's time, which is `None` if the time couldn't be
     /// determined. Either way, `needs_store_time` won't ask for the same query again.
     pub fn on_store_time(&mut self, time: Option<StoreTimeBounds>) {
-        self.store_time = time;
+        // An unconfirmed time still serves for display and for the order of the queue.
+        self.store_time = time.or(self.store_time);
         self.has_queried_store_time = true;
     }
 
@@ -503,7 +548,7 @@ mod tests {
     fn late_creation_is_lifted_no_further_than_the_stores_time() {
         let hours = |count: u64| START.wall.plus(Duration::from_secs(3600 * count));
         let creation = free_record(START.wall.micros() as u64);
-        let now = StoreTimeBounds { at_least: hours(1), at_most: hours(1), at: START.boot };
+        let now = StoreTimeBounds::from_date(hours(1), Duration::ZERO, START.boot, START.boot);
         let read = Read { last_modified: Some(hours(9)), now: Some(now), ..found(creation, 1) };
 
         let snapshot = Snapshot::default().after_read(read);

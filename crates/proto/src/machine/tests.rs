@@ -486,7 +486,7 @@ fn retention_is_not_judged_by_the_time_of_a_read_before_our_own_writes() {
     talk.expect_read();
     let mut read = talk.read_of(&record);
     read.last_modified = Some(START.wall);
-    read.now = Some(StoreTimeBounds { at_least: START.wall, at_most: START.wall, at: START.boot });
+    read.now = Some(StoreTimeBounds::from_date(START.wall, Duration::ZERO, START.boot, START.boot));
     talk.respond(Response::Read(Ok(read)));
     let held = talk.expect_write_and_apply();
 

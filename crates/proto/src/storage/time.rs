@@ -32,6 +32,9 @@ pub struct StoreTimeBounds {
     pub at_most: WallTime,
     /// The reading of our clock at which the bounds held.
     pub at: BootTime,
+    /// Whether the time is known to come from the clock that timestamps objects. A proxy may have
+    /// written a `Date` header by its own clock, so such a time can't prove an expiry (hazard H44).
+    pub is_confirmed: bool,
 }
 
 impl StoreTimeBounds {
@@ -40,7 +43,7 @@ impl StoreTimeBounds {
     pub fn from_date(date: WallTime, margin: Duration, sent: BootTime, received: BootTime) -> Self {
         // The date may have been generated as early as `sent`, so add the whole round trip.
         let at_most = date.plus(margin).plus(received.since(sent));
-        Self { at_least: date, at_most, at: received }
+        Self { at_least: date, at_most, at: received, is_confirmed: true }
     }
 
     /// Advances the bounds to `now` using our own clock.
@@ -62,6 +65,7 @@ impl StoreTimeBounds {
             at_most: self.at_most.plus(elapsed + max_drift(elapsed)),
             // If `now` is before `at`, the bounds haven't moved, and still hold only at `at`.
             at: now.max(self.at),
+            is_confirmed: self.is_confirmed,
         })
     }
 }
@@ -77,6 +81,7 @@ mod tests {
             at_least: start,
             at_most: start,
             at: BootTime::new(Duration::from_secs(30)),
+            is_confirmed: true,
         };
 
         let elapsed = MAX_EXTRAPOLATION - Duration::from_millis(1);

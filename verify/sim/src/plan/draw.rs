@@ -274,6 +274,7 @@ fn store(rng: &mut SmallRng, rates: &Rates) -> StorePlan {
         rate: rates.one(rng),
         wall_offset: rng.up_to(Duration::from_secs(2)).as_micros() as i64,
         cloud: None,
+        behind_proxy: false,
         dates_objects: true,
         whole_seconds: rng.chance(60),
         skew: if rng.chance(30) { Duration::from_secs(1) } else { Duration::ZERO },
@@ -292,6 +293,7 @@ impl StorePlan {
             Some(Cloud::Google),
             None,
         ]));
+        self.behind_proxy = rng.chance(30);
     }
 }
 

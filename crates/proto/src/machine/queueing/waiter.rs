@@ -386,7 +386,8 @@ mod tests {
             let mut snapshot = polled_after(Duration::ZERO);
             let mut env = TestEnv::new();
             let at_most = at_store.plus(env.store().margin);
-            let time = StoreTimeBounds { at_least: at_store, at_most, at: START.boot };
+            let time =
+                StoreTimeBounds { at_least: at_store, at_most, at: START.boot, is_confirmed: true };
             snapshot.on_store_time(Some(time));
 
             let cx = Context::new(later(TTL), &mut env);

@@ -403,6 +403,7 @@ impl Driver<'_> {
             at_least: self.config.store_time(served),
             at_most: self.config.store_time(self.circumstances.tick).plus(margin),
             at: self.judge.now.boot,
+            is_confirmed: true,
         })
     }
 

@@ -154,7 +154,7 @@ impl World {
                 let token = FencingToken::new(u64::from(deletions) << 32).expect("is small");
                 self.tell(state, at, Ok(QueryResult::InitialToken(token)));
             }
-            Query::StoreTime => self.tell(state, at, Ok(QueryResult::StoreTime(None))),
+            Query::StoreTime(_) => self.tell(state, at, Ok(QueryResult::StoreTime(None))),
             Query::CheckStore => unreachable!("the store is checked"),
             Query::ExtendTicket(ticket) => self.extend_ticket(state, ticket),
             Query::CheckTickets { .. } => unreachable!("the driver asks about each ticket"),

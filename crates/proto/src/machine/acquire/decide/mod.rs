@@ -40,7 +40,7 @@ use crate::machine::outbox::Outbox;
 use crate::machine::queueing::{OwnTickets, Queue};
 use crate::machine::snapshot::{NOT_PROVEN_OLD, Snapshot};
 use crate::protocol::admission::quorum::{is_vote, join};
-use crate::protocol::expiry::{ExpiryRule, until_first_renewal};
+use crate::protocol::expiry::{Evidence, ExpiryRule, until_first_renewal};
 use crate::protocol::lock::{self, AcquireDecision, AcquireParams};
 use crate::record::{Kind, OnceResult, Record};
 use crate::types::error::Result;
@@ -152,7 +152,10 @@ impl Decider<'_> {
         }
 
         let request = self.acquire.request();
-        match self.ask_protocol(is_last_attempt, cx) {
+        let Some(decision) = self.ask_protocol(is_last_attempt, cx) else {
+            return self.query(Query::StoreTime(self.view.snapshot.store_time()));
+        };
+        match decision {
             // Another process found our ticket and ended it while we were frozen. Other processes
             // rely on that being final, so we must not take the ticket's record like a free lock.
             AcquireDecision::Write { .. }
@@ -177,7 +180,7 @@ impl Decider<'_> {
             // In the remaining arms, a holder or a stored result blocks us. If the store's clock
             // might prove it expired, query that clock first. Otherwise a caller that doesn't wait,
             // such as a cron job, could never replace a crashed holder.
-            _ if self.needs_store_time(cx) => self.query(Query::StoreTime),
+            _ if self.needs_store_time(cx) => self.query(Query::StoreTime(None)),
 
             AcquireDecision::Done => self.report_result(cx),
             AcquireDecision::BusyUntil(until) if is_last_attempt => self.report_busy(until),
@@ -242,13 +245,32 @@ impl Decider<'_> {
     }
 
     /// Runs the protocol for this acquisition, on the record with the write batch applied.
-    fn ask_protocol(&self, is_last_attempt: bool, cx: &Context<'_>) -> AcquireDecision {
+    ///
+    /// Returns `None` if the decision depends on a time that the store has to confirm first.
+    fn ask_protocol(&self, is_last_attempt: bool, cx: &Context<'_>) -> Option<AcquireDecision> {
         let snapshot = self.view.snapshot;
         let request = self.acquire.request();
 
         let tickets = self.ticket_statuses(is_last_attempt, cx);
         let margin = request.config.store_clock.then(|| cx.env.store().margin);
-        let mut evidence = snapshot.evidence(cx.now, margin, &tickets);
+        let decision = self.decision_from(snapshot.evidence(cx.now, margin, &tickets));
+
+        // A confirmation takes requests, so ask for it only if it would unblock us.
+        if matches!(decision, AcquireDecision::Done | AcquireDecision::BusyUntil(_))
+            && let Some(evidence) = snapshot.evidence_if_confirmed(cx.now, margin, &tickets)
+        {
+            return match self.decision_from(evidence) {
+                // This decision says when to try again, which may be earlier than by observation.
+                blocked @ (AcquireDecision::Done | AcquireDecision::BusyUntil(_)) => Some(blocked),
+                _ => None,
+            };
+        }
+        Some(decision)
+    }
+
+    fn decision_from(&self, mut evidence: Evidence<'_>) -> AcquireDecision {
+        let snapshot = self.view.snapshot;
+        let request = self.acquire.request();
 
         // `Last-Modified` belongs to the snapshot, not to the write batch. In an old record, an
         // entry that the batch just added would look equally old, and we would immediately take it

@@ -1,8 +1,10 @@
 //! Recognises the official storage endpoints of Amazon, Google and Microsoft.
 //!
 //! The store check races writers in order to catch unknown servers whose conditional writes aren't
-//! atomic. These three providers document that theirs are, so the sequential steps are enough. A
-//! false negative only costs the races, but a false positive could let an unfit server pass. We
+//! atomic. These three providers document that theirs are, so the sequential steps are enough. And
+//! no user's proxy writes their `Date` headers, so those need no confirmation.
+//!
+//! A false negative only costs requests, but a false positive could give a lock two holders. We
 //! therefore match only the storage services' own host names. Matching all of `amazonaws.com`, for
 //! example, would include servers run by customers.
 
@@ -10,7 +12,7 @@ use crate::storage::backend::Backend;
 use crate::storage::transport::response::ObservedResponse;
 
 /// Whether `response` came from an official endpoint of the provider whose API `backend` uses.
-pub(super) fn is_own_endpoint(backend: &Backend, response: &ObservedResponse) -> bool {
+pub(in crate::storage) fn is_own_endpoint(backend: &Backend, response: &ObservedResponse) -> bool {
     // Without certificate validation, any server could impersonate the host.
     let uri = &response.uri;
     let is_authenticated = uri.scheme_str() == Some("https") && response.requires_valid_certificate;
