@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use leaselock::{Payload, Store};
 use leaselock_test_support::emulators::{Backend, TestUrl};
-use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView, http_date};
+use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
@@ -46,16 +46,15 @@ impl OldStore {
     #[allow(clippy::disallowed_methods, reason = "the proxy stands in for the store's clock")]
     fn inject(&self, plan: impl Fn(&RequestView) -> Option<Fault> + Send + Sync + 'static) {
         self.proxy.plan(move |request| {
-            let date = http_date(SystemTime::now() + AHEAD);
-            plan(request).unwrap_or(Fault::AddResponseHeader("Date", date))
+            plan(request).unwrap_or(Fault::StoreTime(SystemTime::now() + AHEAD))
         });
     }
 
     #[allow(clippy::disallowed_methods, reason = "the proxy stands in for the store's clock")]
     fn lag_every_second_date(&self, lag: Duration) {
         self.inject(move |request| {
-            let date = http_date(SystemTime::now() + AHEAD - lag);
-            request.seq.is_multiple_of(2).then_some(Fault::AddResponseHeader("Date", date))
+            let time = SystemTime::now() + AHEAD - lag;
+            request.seq.is_multiple_of(2).then_some(Fault::StoreTime(time))
         });
     }
 

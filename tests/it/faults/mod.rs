@@ -7,6 +7,7 @@ mod clocks;
 mod connections;
 mod corruption;
 mod dates;
+mod dates_of_endpoints;
 mod dead_tickets;
 mod deadlines;
 mod distances;

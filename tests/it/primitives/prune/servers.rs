@@ -13,7 +13,7 @@ use leaselock::{ErrorKind, Store, StoreBuilder, block_on};
 use leaselock_test_support::clock::{HookedClock, eventually_async};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::on_every_http_store;
-use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView, http_date};
+use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView};
 use leaselock_test_support::test_store::TestStore;
 
 use crate::crowd::under_ticket;
@@ -44,10 +44,9 @@ fn builder_for_tomorrow(
 ) -> (FaultProxy, StoreBuilder) {
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
     proxy.plan(move |request| {
-        let date = http_date(SystemTime::now() + DAY);
         match fault(request) {
             Some(fault) => fault,
-            None if request.is_get() => Fault::AddResponseHeader("date", date),
+            None if request.is_get() => Fault::StoreTime(SystemTime::now() + DAY),
             // Contradictory `Date` headers would make the client distrust all of them.
             None => Fault::StripResponseHeader("date"),
         }
@@ -67,7 +66,7 @@ async fn old_records_go_unless_the_server_ignores_conditions(test_store: TestSto
         tokens.push(use_lock(&today, name).await);
     }
     let held = under_ticket(today.rwlock("pay/held").reader().ttl(DAY)).await;
-    test_store.put(".leaselock/time-1", b"left over").await;
+    test_store.put(".leaselock/check-1", b"left over").await;
 
     let (_proxy, tomorrow) = open_tomorrow(&test_store, |_| None).await;
     let report = tomorrow.prune("", &options()).await.expect("prunes");
