@@ -6,6 +6,7 @@
 import json
 import socket
 import threading
+from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from urllib.request import urlopen
 
@@ -14,6 +15,7 @@ from stores import S3
 
 from checks import changed, expect
 from host import Host
+from shifted_clock import ShiftedClock
 from two_hosts import ENDPOINT, MINIO, TwoHosts
 
 [LOCATION] = (block.code for block in blocks_tested_by(__file__, "operate/minio.md"))
@@ -51,11 +53,11 @@ def accepts_connections(port):
         return client.connect_ex(("127.0.0.1", port)) == 0
 
 
-def start_nginx(host, upstream):
+def start_nginx(host, upstream, location=LOCATION):
     """Starts nginx as a reverse proxy for `upstream`, and returns its URL."""
     with socket.create_server(("127.0.0.1", 0)) as unused:
         port = unused.getsockname()[1]
-    location = changed(LOCATION, r"http://127\.0\.0\.1:9000", upstream)
+    location = changed(location, r"http://127\.0\.0\.1:9000", upstream)
     (host.folder / "nginx.conf").write_text(CONFIGURATION.format(port=port, folder=host.folder, location=location))
     nginx = host.start("nginx", "-p", host.folder, "-c", "nginx.conf", "-e", "stderr")
     nginx.runs_until("it listens", lambda: accepts_connections(port))
@@ -88,10 +90,35 @@ class TestBehindNginx(TwoHosts):
     def state(self, name):
         return json.loads(self.second.run("leaselock", "show", "--json", name))["state"]
 
-    def test_doctor_passes_and_warns_of_restarts(self):
+    def test_doctor_passes_and_sees_that_there_is_one_drive(self):
         report = json.loads(self.first.run("leaselock", "doctor", "--json"))
         assert report["fit"], report
-        assert any("MinIO" in (finding["consequence"] or "") for finding in report["findings"]), report
+        assert not any("two holders" in (finding["consequence"] or "") for finding in report["findings"]), report
+
+    def test_doctor_warns_of_restarts_if_the_health_endpoint_is_hidden(self):
+        location = LOCATION + "location /minio/ { return 403; }"
+        endpoint = start_nginx(Host(self.site, "hiding-proxy"), ENDPOINT, location)
+        report = json.loads(self.first.run("leaselock", "doctor", "--json", AWS_ENDPOINT=endpoint))
+        assert report["fit"], report
+        assert any("two holders" in (finding["consequence"] or "") for finding in report["findings"]), report
+
+    def test_wrong_clock_on_the_host_of_nginx_repeats_no_payment(self):
+        clock = ShiftedClock(self.folder / "clock")
+        clock.skip(timedelta(minutes=5))
+        wrong = Host(self.site, "wrong-clock", self.first.env | clock.environment)
+        wrong.env["AWS_ENDPOINT"] = start_nginx(wrong, ENDPOINT, changed(LOCATION, r"proxy_pass_header Date;", ""))
+        charges, finish = self.folder / "charges", self.folder / "finish"
+        pay = "leaselock", "run", "-n", "--once", "pay/1", "--", "sh", "-c"
+        first = self.first.start(*pay, 'echo >>"$0"; until [ -e "$1" ]; do sleep 0.05; done', charges, finish)
+        first.runs_until("the payment has begun", charges.exists)
+
+        shown = json.loads(wrong.run("leaselock", "show", "--json", "pay/1"))
+        expect(shown["state"], "expired", "the state according to the Date of nginx")
+        expect(wrong.start(*pay, 'echo >>"$0"', charges).code(), 75, "the exit code of the second call")
+
+        finish.touch()
+        expect(first.code(), 0, "the exit code of the first call")
+        expect(charges.read_text(), "\n", "the charges")
 
     def test_counter_loses_no_increment(self):
         counter = self.folder / "counter"

@@ -73,21 +73,53 @@ moto_server -p "$port" >"$work/log" 2>&1 &
 servers+=($!)
 refused moto "$port"
 
-# MinIO picks the pool for a new object before locking its name, and evaluates the precondition only in that pool.
+request() { # path, curl arguments...
+    curl -fsS --aws-sigv4 "aws:amz:$AWS_REGION:s3" -u "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" \
+        -H "x-amz-content-sha256: UNSIGNED-PAYLOAD" "${@:2}" "http://127.0.0.1:$port/$1"
+}
+fail() { echo "$1"; exit 1; }
+
 port=$(free_port)
 checked="s3://locks/checked?aws_endpoint=http://127.0.0.1:$port&aws_allow_http=true"
-start_minio "$port" "$work/old/{1...2}"
-curl -fsS -X PUT --aws-sigv4 "aws:amz:$AWS_REGION:s3" -u "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" \
-    "http://127.0.0.1:$port/locks"
+cache=locks/checked/.leaselock/checked-1
+start_minio "$port" "$work/single"
+request locks -X PUT
 "$leaselock" -q --store "$checked" run x -- true
+"$leaselock" --store "$checked" doctor --json >"$work/output"
+if grep "two holders" "$work/output"; then fail "MinIO with one drive gets a warning"; fi
+# Without its second line, the pass doesn't say that the drives were checked.
+request "$cache" | sed -n 1p >"$work/pass"
 stop_last_server
+echo "MinIO with one drive: accepted without a warning of two holders"
+
+# This MinIO ignores conditions while too few drives have an object: see findings/minio-create-twice.sh.
+start_minio "$port" "$work/five/{1...5}"
+request locks -X PUT
+refused "MinIO with five drives" "$port"
+request "$cache" -T "$work/pass"
+expect_unfit "MinIO with five drives and a saved pass" --store "$checked" run --once pay/1 -- true
+[[ -z $(request "$cache") ]] || fail "the pass is still there, or a proof was saved"
+"$leaselock" -q --no-check --store "$checked" acquire stuck --ttl 1h --handle "$work/handle" >/dev/null
+"$leaselock" -q --no-check --store "$checked" run --once pay/2 -- true
+"$leaselock" -q --store "$checked" ls >/dev/null
+"$leaselock" -q --store "$checked" renew --handle "$work/handle" >/dev/null
+"$leaselock" -q --store "$checked" break --force --now stuck >/dev/null
+"$leaselock" -q --store "$checked" forget --force pay/2 >/dev/null
+for drive in 4 5; do
+    mv "$work/five/$drive" "$work/away-$drive"
+    # A file with the same name stops MinIO from recreating the directory.
+    touch "$work/five/$drive"
+done
+expect_unfit "MinIO with two of five drives away" --store "$checked" run --once pay/1 -- true
+stop_last_server
+echo "MinIO with five drives: a saved pass is withdrawn, and operators can still read and repair"
+
+# MinIO picks the pool for a new object before locking its name, and evaluates the precondition only in that pool.
 start_minio "$port" "$work/old/{1...2}" "$work/new/{1...2}"
+request locks -X PUT
 refused "MinIO with a second pool" "$port"
-# A prefix that passed the store check with one pool keeps that result, so docs/operate/minio.md says to run `doctor`.
-"$leaselock" -q --store "$checked" run x -- true
-expect_unfit "MinIO after its expansion" --store "$checked" doctor
-expect_unfit "MinIO after its expansion and doctor" --store "$checked" run x -- true
-echo "MinIO with a second pool: doctor withdraws the result that was saved with one pool"
+# Its drives alone get it refused, but a newer release must be caught by the races, which doctor runs anyway.
+[[ $(request locks/.leaselock/checked-1) == unfit* ]] || fail "the races found no fault with two pools"
 
 if (($# > 1)); then
     [[ -x target/unfit/bin/s3s-fs ]] || cargo install s3s-fs --version 0.14.1 --features binary --locked --root target/unfit

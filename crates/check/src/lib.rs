@@ -22,7 +22,7 @@ pub use crate::steps::{Check, Depth, SCRATCH_PREFIX};
 
 /// Names of selected steps, for comparing with [`Finding::check`].
 pub mod step {
-    pub use crate::steps::{DELETE, MISSING, UPDATE};
+    pub use crate::steps::{DELETE, DRIVES, MISSING, UPDATE};
 }
 
 /// The store under test, with error type `E`.
@@ -58,6 +58,21 @@ pub trait Subject<E: Display>: Sync {
     /// after the sequential steps, so the subject has already seen responses to reads.
     fn needs_races(&self) -> bool {
         true
+    }
+
+    /// Returns whether the server could be MinIO, and can be asked for its
+    /// [write quorum](Self::minio_write_quorum). This is called after a read has succeeded.
+    fn may_be_minio(&self) -> bool {
+        false
+    }
+
+    /// Returns how many drives must accept a write, as MinIO reports at `/minio/health/cluster`.
+    /// Returns `None` if the response doesn't say.
+    ///
+    /// Fail with [`Failure::Unreachable`] if MinIO says that it isn't ready, and with
+    /// [`Failure::Unclear`] if it's unknown whether the request reached the store.
+    async fn minio_write_quorum(&self) -> RequestResult<Option<u32>, E> {
+        Ok(None)
     }
 
     /// Returns how many requests the check should send concurrently.

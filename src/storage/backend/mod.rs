@@ -5,6 +5,7 @@
 //! - [`delete`] adds conditional delete to a client.
 //! - [`limit`] limits a client's in-flight requests.
 //! - [`identity`] determines whether two clients point to the same store.
+//! - [`unsigned`] sends requests that aren't for an object.
 //! - [`version`] extracts an object's version and timestamp from a response.
 //! - [`conditional_store`] turns a user-written backend into a client.
 
@@ -12,6 +13,7 @@ pub mod conditional_store;
 pub(crate) mod delete;
 pub(super) mod identity;
 pub(super) mod limit;
+pub(super) mod unsigned;
 pub(super) mod version;
 
 use std::error::Error as StdError;
@@ -25,6 +27,7 @@ use crate::platform::DirectoryStore;
 use crate::storage::backend::delete::Deleter;
 use crate::storage::backend::identity::StoreIdentity;
 use crate::storage::backend::limit::RequestLimiter;
+use crate::storage::backend::unsigned::UnsignedClient;
 
 pub(crate) type BoxError = Box<dyn StdError + Send + Sync>;
 
@@ -127,6 +130,8 @@ pub(super) struct OpenedStore {
     pub(super) backend: Backend,
     /// Set only for cloud stores.
     pub(super) listing: Option<BucketListing>,
+    /// Set only for S3 and compatible servers, to ask whether the server is MinIO.
+    pub(super) unsigned: Option<Arc<dyn UnsignedClient>>,
     pub(super) prefix: Path,
     /// `None` for in-memory and caller-supplied stores, which we can't compare with other stores.
     pub(super) identity: Option<StoreIdentity>,
@@ -147,6 +152,7 @@ impl OpenedStore {
             deleter: None,
             backend: Backend::Custom,
             listing: None,
+            unsigned: None,
             prefix,
             identity: None,
             limiter: None,

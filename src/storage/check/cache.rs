@@ -17,6 +17,10 @@
 //! bucket to a server that ignores conditions would carry the passing result along with it (hazard
 //! H52).
 //!
+//! If the server could be MinIO, a pass admits holders only if a second line for its origin says
+//! `minio-checked`, because not every version's check looks for a faulty [MinIO](super::minio).
+//! Those versions read only an origin's first line, and drop both when they replace it.
+//!
 //! Instead of a pass, a line can hold a [`Proof`] that the store is unfit. Every change to the
 //! cache is a compare-and-swap that first looks for a proof, so a check that passes by luck can't
 //! overwrite one. Only a check that the user requests after a repair can *lift* a proof.
@@ -33,6 +37,7 @@ use proto::types::error::{ErrorKind, Result, printable};
 use crate::runtime::clock::WallTime;
 use crate::storage::backend::Backend;
 use crate::storage::backend::version::{to_condition, version_of};
+use crate::storage::check::minio;
 use crate::storage::check::proof::Proof;
 use crate::storage::transport::error::{OnAbsence, RequestError};
 use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
@@ -43,6 +48,8 @@ pub(super) const ALERT_TARGET: &str = "leaselock::store_check";
 
 /// The name of the cache object. Increment the number whenever the check becomes stricter.
 pub(super) const OBJECT_NAME: &str = "checked-1";
+/// Marks a pass whose check would have refused a faulty MinIO.
+const MINIO_CHECKED: &str = "minio-checked";
 /// How long a result stays fresh. Older results are refreshed, because a server can be replaced
 /// without any visible sign. The value trades the cost of checks against how long such a
 /// replacement goes unnoticed.
@@ -54,11 +61,12 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(90 * 24 * 3600);
 /// from a clock that was years ahead would stay fresh for years. One day tolerates hosts whose
 /// clocks are only off by a time zone.
 const MAX_AHEAD: Duration = Duration::from_secs(24 * 3600);
-/// Maximum number of passes in the cache. The oldest are evicted first. Without a limit, changing
-/// endpoints would grow the object past `MAX_BYTES`. An evicted origin just runs the check again.
-const MAX_LINES: usize = 32;
+/// Maximum number of lines for passes, each of which has one or two. The oldest are evicted first.
+/// Without a limit, changing endpoints would grow the object past `MAX_BYTES`. An evicted origin
+/// just runs the check again.
+const MAX_LINES: usize = 64;
 /// Maximum size of the cache. A larger object isn't downloaded, and is treated as empty. This
-/// bounds our memory use if another program wrote the object, and allows 2 KiB per line.
+/// bounds our memory use if another program wrote the object, and allows 1 KiB per line.
 const MAX_BYTES: usize = 64 << 10;
 
 /// Number of attempts to write or remove a pass. The first may conflict with an update to another
@@ -151,6 +159,9 @@ pub(super) enum Entry {
         /// Whether the pass is old enough that the user should be warned.
         is_overdue: bool,
     },
+    /// A pass without [`MINIO_CHECKED`], for a server that could be MinIO. It only shows the
+    /// store's quirks, which is enough for writes that add no holder.
+    Incomplete(Dialect),
     Proof(Proof),
     /// The cache doesn't exist, has no line for our origin, or has one that we can't parse. Lines
     /// for other origins must not count, because their servers may honour conditions while ours
@@ -169,11 +180,18 @@ pub(super) async fn look_up(transport: &Transport, timeout: Duration) -> Option<
         Err(RequestError::NotFound { .. }) => return Some(Entry::Missing),
         Err(_) => return None,
     };
-    let result = result_of(text_of(&object), &origin(transport, &object));
+    let (text, origin) = (text_of(&object), origin(transport, &object));
+    let result = result_of(text, &origin);
     if let Some(proof) = Proof::parse(result) {
         return Some(Entry::Proof(proof));
     }
     let Ok(check) = result.parse::<CachedCheck>() else { return Some(Entry::Missing) };
+    let may_be_minio =
+        object.response.as_ref().is_some_and(|response| minio::may_have_sent(transport, response));
+    let is_marked = lines(text).any(|line| line.origin == origin && line.check == MINIO_CHECKED);
+    if may_be_minio && !is_marked {
+        return Some(Entry::Incomplete(check.dialect));
+    }
 
     let now = current_time(transport, object.now);
     let hit = if check.is_fresh(now) {
@@ -253,14 +271,19 @@ pub(super) async fn update(
             return Ok(proof);
         }
 
-        let result = match update {
+        let results = match update {
             CacheUpdate::Insert { dialect, .. } => {
-                Some(CachedCheck { passed_at: old.read_at, dialect }.to_string())
+                let mut results = vec![CachedCheck { passed_at: old.read_at, dialect }.to_string()];
+                if transport.unsigned().is_some() {
+                    results.push(MINIO_CHECKED.to_owned());
+                }
+                results
             }
-            CacheUpdate::Remove if old.version.is_none() => return Ok(None),
-            CacheUpdate::Remove => None,
+            // Every refused call gets here, so don't write unless there is something to remove.
+            CacheUpdate::Remove if result_of(&old.text, origin).is_empty() => return Ok(None),
+            CacheUpdate::Remove => Vec::new(),
         };
-        let Err(error) = old.replace(transport, origin, result.as_deref(), dialect).await else {
+        let Err(error) = old.replace(transport, origin, &results, dialect).await else {
             return Ok(None);
         };
         if error.is_throttled() {
@@ -277,7 +300,7 @@ pub(super) async fn update(
 /// write, and then apply the pass on top of it. So we wait for any such write to land, read the
 /// cache back, and write again if the proof is gone.
 pub(super) async fn save_proof(transport: &Transport, origin: &str, proof: &Proof) -> bool {
-    let text = proof.to_string();
+    let results = [proof.to_string()];
     let dialect = Dialect { bare_e_tags: proof.bare_e_tags(), ..Dialect::default() };
 
     // An existing proof must be replaced, because a check that is already running may be about to
@@ -292,7 +315,7 @@ pub(super) async fn save_proof(transport: &Transport, origin: &str, proof: &Proo
                 return true;
             }
             if attempts_left > 0
-                && let Err(error) = old.replace(transport, origin, Some(&text), dialect).await
+                && let Err(error) = old.replace(transport, origin, &results, dialect).await
             {
                 tracing::debug!(?error, "could not save the proof that the store is unfit");
             }
@@ -352,16 +375,15 @@ impl Snapshot {
         Proof::parse(result_of(&self.text, origin))
     }
 
-    /// Writes the cache back with the line for `origin` set to `result`, or removed if `result` is
-    /// `None`.
+    /// Writes the cache back with the lines for `origin` replaced by one for each of `results`.
     async fn replace(
         &self,
         transport: &Transport,
         origin: &str,
-        result: Option<&str>,
+        results: &[String],
         dialect: Dialect,
     ) -> Result<(), RequestError> {
-        let text = replace_line(&self.text, origin, result);
+        let text = replace_lines(&self.text, origin, results);
         // An unconditional write could overwrite a proof, or restore a pass that another process
         // has just removed.
         let mode = dialect.condition(self.version.as_ref().map(to_condition));
@@ -453,16 +475,16 @@ fn result_of<'a>(text: &'a str, origin: &str) -> &'a str {
     lines(text).find(|line| line.origin == origin).map_or("", |line| line.check)
 }
 
-/// Returns `old` with the line for `origin` replaced by `check`, or removed if `check` is `None`.
+/// Returns `old` with the lines for `origin` replaced by one for each of `checks`.
 ///
 /// Other origins' lines are kept, so that their processes don't have to repeat the check. Proofs go
 /// before passes, which are cheap to lose. Within each group the newest line goes first, so the
 /// size limits drop the oldest.
-fn replace_line(old: &str, origin: &str, check: Option<&str>) -> String {
-    let ours = check.map(|check| Line { check, origin });
+fn replace_lines(old: &str, origin: &str, checks: &[String]) -> String {
+    let ours = checks.iter().map(|check| Line { check, origin });
     let others = lines(old).filter(|line| line.origin != origin);
     let (proofs, passes): (Vec<_>, Vec<_>) =
-        ours.into_iter().chain(others).partition(|line| Proof::parse(line.check).is_some());
+        ours.chain(others).partition(|line| Proof::parse(line.check).is_some());
 
     let mut text = String::new();
     for Line { check, origin } in proofs.into_iter().chain(passes.into_iter().take(MAX_LINES)) {
@@ -515,18 +537,18 @@ mod tests {
     fn update_changes_only_the_line_of_its_origin() {
         let old = "a newer form\tthere\n1 true true true\there\n";
         assert_eq!(
-            replace_line(old, "here", Some(TEXT)),
+            replace_lines(old, "here", &[TEXT.into()]),
             format!("{TEXT}\there\na newer form\tthere\n")
         );
-        assert_eq!(replace_line(old, "here", None), "a newer form\tthere\n");
+        assert_eq!(replace_lines(old, "here", &[]), "a newer form\tthere\n");
     }
 
     #[test]
     fn oldest_pass_makes_room_but_no_proof_does() {
         let proof = "unfit 1 2 false two have won";
-        let mut text = replace_line("", "oldest", Some(proof));
+        let mut text = replace_lines("", "oldest", &[proof.into()]);
         for origin in 0..=MAX_LINES {
-            text = replace_line(&text, &origin.to_string(), Some(TEXT));
+            text = replace_lines(&text, &origin.to_string(), &[TEXT.into()]);
         }
         assert_eq!(result_of(&text, "oldest"), proof);
         assert_eq!(lines(&text).count(), 1 + MAX_LINES);

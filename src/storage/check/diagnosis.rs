@@ -12,10 +12,11 @@ use std::time::{Duration, SystemTime};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::TryStreamExt;
+use http::Uri;
 #[doc(hidden)]
 pub use leaselock_check::Dialect;
 pub use leaselock_check::Verdict;
-use leaselock_check::{self as check, Check, Depth, Object, RequestResult, Subject};
+use leaselock_check::{self as check, Check, Depth, Object, RequestResult, Subject, step};
 use object_store::path::Path;
 use object_store::{ObjectMeta, PutOptions, UpdateVersion};
 use proto::types::error::{Error, ErrorKind, Result};
@@ -29,6 +30,7 @@ use crate::storage::check::advice;
 pub use crate::storage::check::advice::{Feature, Status, Support};
 use crate::storage::check::cache;
 use crate::storage::check::leftovers;
+use crate::storage::check::minio;
 use crate::storage::transport::error::{MissingETag, RequestError};
 use crate::storage::transport::providers;
 use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
@@ -110,6 +112,17 @@ fn without_hints(mut steps: Steps) -> Steps {
     steps
 }
 
+/// Gives the refusal of a MinIO an error, so that every caller learns what to do about it.
+fn with_remedy_for_minio(mut steps: Steps) -> Steps {
+    for finding in &mut steps.findings {
+        if finding.check == step::DRIVES && finding.verdict == Verdict::Failed {
+            let message = format!("the store cannot hold locks: {}", finding.seen);
+            finding.error = Some(Error::new(ErrorKind::UnfitStore, message).with_hint(minio::HINT));
+        }
+    }
+    steps
+}
+
 /// Maximum size of a body that we download. The check writes only a few words.
 const MAX_BODY_BYTES: usize = 1024;
 
@@ -135,7 +148,7 @@ pub(super) async fn run(transport: &Transport, depth: Depth) -> CheckOutcome {
         let took = now.boot.since(began.boot).max(now.wall.since(began.wall));
         if diagnosis.is_fit() || took < leftovers::MIN_AGE / 2 {
             return CheckOutcome {
-                diagnosis: without_hints(diagnosis),
+                diagnosis: with_remedy_for_minio(without_hints(diagnosis)),
                 origin: subject.server.into_inner().map(|server| server.origin),
             };
         }
@@ -180,6 +193,8 @@ struct Server {
     origin: String,
     /// Whether the server's provider documents that conditional writes are atomic.
     is_known_atomic: bool,
+    /// Where to ask for the write quorum, if the server could be MinIO.
+    minio_health: Option<Uri>,
 }
 
 impl<'a> CheckedStore<'a> {
@@ -244,6 +259,12 @@ impl Subject<Error> for CheckedStore<'_> {
             is_known_atomic: object.response.as_ref().is_some_and(|response| {
                 providers::is_own_endpoint(self.transport.backend(), response)
             }),
+            minio_health: match &object.response {
+                Some(response) if minio::may_have_sent(self.transport, response) => {
+                    minio::health_uri(&response.uri)
+                }
+                _ => None,
+            },
         });
 
         let FetchedObject { meta, attributes, body, response, .. } = object;
@@ -274,6 +295,17 @@ impl Subject<Error> for CheckedStore<'_> {
 
     fn needs_races(&self) -> bool {
         !self.server.get().is_some_and(|server| server.is_known_atomic)
+    }
+
+    fn may_be_minio(&self) -> bool {
+        self.server.get().is_some_and(|server| server.minio_health.is_some())
+    }
+
+    async fn minio_write_quorum(&self) -> RequestResult<Option<u32>, Error> {
+        match self.server.get().and_then(|server| server.minio_health.clone()) {
+            Some(health) => minio::write_quorum(self.transport, health).await,
+            None => Ok(None),
+        }
     }
 
     /// Reads this host's monotonic and wall clocks. They come from the transport, so that in a

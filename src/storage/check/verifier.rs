@@ -539,9 +539,13 @@ impl Verifier {
         if !self.uses_cache() || self.is_verified() {
             return;
         }
-        let Some(Entry::Pass { hit, is_overdue }) = self.read_cache(transport, timeout).await
-        else {
-            return;
+        let (hit, is_overdue) = match self.read_cache(transport, timeout).await {
+            Some(Entry::Pass { hit, is_overdue }) => (hit, is_overdue),
+            Some(Entry::Incomplete(dialect)) => {
+                self.results.lock().dialect.get_or_insert(dialect);
+                return;
+            }
+            Some(Entry::Proof(_) | Entry::Missing) | None => return,
         };
         if is_overdue {
             tracing::warn!(

@@ -51,20 +51,6 @@ async fn supported_store_passes_every_check_and_stays_clean(test_store: TestStor
     assert!(second.is_fit(), "the first diagnosis left objects behind: {second:?}");
 }
 
-/// nginx and Caddy replace the `Server` header.
-#[tokio::test]
-#[ignore = "needs an emulator"]
-async fn minio_gets_its_warning_under_another_name() {
-    let (proxy, url) = Backend::Minio.fresh_url().proxied();
-    proxy.plan(|_| Fault::AddResponseHeader("server", "nginx".into()));
-
-    let diagnosis = leaselock::open(url).await.expect("opens").diagnose().await.expect("is open");
-
-    let missing = finding(&diagnosis, "refuse an update of what is not there");
-    let consequence = missing.consequence.expect("is a warning");
-    assert!(consequence.contains("two holders") && consequence.contains("deleted records"));
-}
-
 #[tokio::test]
 async fn diagnosis_leaves_only_its_result() {
     let objects = Bucket::in_memory();
