@@ -388,6 +388,7 @@ fn open_memory(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
         deleter: Some(Deleter::ByKey(memory)),
         backend: Backend::Memory,
         listing: None,
+        unsigned: None,
         prefix: prefix_in(url, url.path())?,
         // Every call creates a new store, so it's never the same as another.
         identity: None,
@@ -431,6 +432,7 @@ fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
         deleter: Some(Deleter::ByKey(Arc::new(directory.clone()))),
         backend: Backend::Directory(directory),
         listing: None,
+        unsigned: None,
         // The URL's whole path is the store's root, so there is no prefix.
         prefix: Path::default(),
         identity: Some(StoreIdentity::new(real_path, ())),

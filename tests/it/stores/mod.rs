@@ -8,6 +8,7 @@ mod conformance;
 mod deletions;
 mod diagnosis;
 mod environment;
+mod minio;
 mod names;
 mod own_client;
 mod policies;

@@ -145,6 +145,7 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
             needs_whole_folders,
             takes_offset: !needs_whole_folders,
         }),
+        unsigned: Some(Arc::new(built.client.clone())),
         deleter: provider.map(|provider| deleter(provider, built, skips_signature)),
         // An S3 ETag is usually a digest of the body, so identical bodies get identical versions.
         backend: Backend::Cloud { has_digest_etags: true },

@@ -88,6 +88,7 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     Ok(OpenedStore {
         objects: bucket.clone(),
         listing: Some(BucketListing { bucket, needs_whole_folders: false, takes_offset: false }),
+        unsigned: None,
         deleter: Some(deleter(provider, built, settings.is_on("azure_skip_signature"))),
         // Azure generates a new ETag for every write, even if the body is the same.
         backend: Backend::Cloud { has_digest_etags: false },

@@ -95,6 +95,7 @@ pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<Opene
     Ok(OpenedStore {
         objects: bucket.clone(),
         listing: Some(BucketListing { bucket, needs_whole_folders: false, takes_offset: false }),
+        unsigned: None,
         deleter: Some(deleter(provider, built, settings.is_on("google_skip_signature"))),
         // Preconditions compare the generation number, which changes on every write.
         backend: Backend::Cloud { has_digest_etags: false },
