@@ -28,6 +28,29 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[replace("crates/check/src/steps.rs", "depth != Depth::Short", "is_report")],
     },
     Mutant {
+        name: "minio-drives-unchecked",
+        mistake: "a MinIO that can lose a write passes the check at first use",
+        caught_by: Rust(
+            "it",
+            "stores::minio::old_minio_with_several_drives_is_refused_until_repaired",
+        ),
+        edits: &[replace(
+            "crates/check/src/steps.rs",
+            "Some(..=1))) => return Some(())",
+            "Some(..=9))) => return Some(())",
+        )],
+    },
+    Mutant {
+        name: "minio-pass-believed",
+        mistake: "a pass counts although its check didn't look for a faulty MinIO",
+        caught_by: Rust("it", "stores::minio::only_a_pass_that_could_be_minios_is_rechecked"),
+        edits: &[replace(
+            "src/storage/check/cache.rs",
+            "may_be_minio && «!is_marked»",
+            "!is_marked && false",
+        )],
+    },
+    Mutant {
         name: "nonce-reused",
         mistake: "all writes of an acquisition have the same nonce",
         caught_by: Simulation,
@@ -93,6 +116,25 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "a contender trusts the store's clock to the second",
         caught_by: Simulation,
         edits: &[replace("src/storage/time/store_clock.rs", "=> «DATE_MARGIN»,", "Duration::ZERO")],
+    },
+    Mutant {
+        name: "proxy-date-believed",
+        mistake: "a date that a proxy may have written ends a lease",
+        caught_by: Rust("it", "faults::dates::wrong_clock_of_proxy_and_contender_ends_no_lease"),
+        edits: &[replace(
+            "crates/proto/src/machine/snapshot.rs",
+            "|time| «time.is_confirmed»)",
+            "time.is_confirmed || true",
+        )],
+    },
+    Mutant {
+        name: "proxy-date-prunes",
+        mistake: "a date that a proxy may have written lets a pruner delete",
+        caught_by: Rust(
+            "it",
+            "faults::dates_of_endpoints::only_a_providers_own_date_counts_without_a_probe",
+        ),
+        edits: &[replace("src/admin/prune/pruner.rs", "if «bounds.is_confirmed»", "true")],
     },
     Mutant {
         name: "hedge-refusal-believed",
