@@ -325,7 +325,7 @@ case_insensitive() {
     for key in pay/aB Pay/Ab pay/other; do
         expect 64 "$store" run --once "$key" -- true
     done
-    [[ $("$leaselock" --store "file://$store" ls --once --names | LC_ALL=C sort) == $'PAY/other\npay/Ab' ]] ||
+    [[ $("$leaselock" --store "file://$store" ls --names | LC_ALL=C sort) == $'PAY/other\npay/Ab' ]] ||
         fail "exFAT: the keys are listed in another spelling"
 
     # A record need not contain its key.
