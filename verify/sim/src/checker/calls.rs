@@ -12,7 +12,7 @@ use leaselock::{ErrorKind, HolderId};
 
 use super::Checker;
 use super::ledger::history::UserEvent;
-use super::ledger::locks::{Acquisition, QuorumRole};
+use super::ledger::locks::{Acquisition, QuorumRole, TrackedLock};
 use super::ledger::users::{CallState, Mode, Outcome, TrackedCall};
 use super::queue::POLL;
 use crate::clock::Time;
@@ -248,7 +248,10 @@ impl Checker {
         // A call for two locks may have lost one while waiting for the next. That entry is also
         // left to expire.
         let lost = call.paired_call.is_some() && late_until > applied;
-        if call.limited || unending || lost {
+        // A run that lost its entry acquires another to record its success. If faults keep it from
+        // recording, it leaves that entry to expire: a release would let others repeat the work.
+        let is_unrecorded = is_for_recording(tracked, call, acquisition) && late_until > applied;
+        if call.limited || unending || lost || is_unrecorded {
             return;
         }
         let mut is_watched = false;
@@ -292,4 +295,11 @@ impl Checker {
         };
         holders.filter(is_its).collect()
     }
+}
+
+/// Whether `call` made `acquisition` after its run had begun, and that run's work has succeeded.
+fn is_for_recording(tracked: &TrackedLock, call: &TrackedCall, acquisition: &Acquisition) -> bool {
+    let CallState::Acquired(run) = call.state else { return false };
+    tracked.work.succeeded.values().any(|id| *id == run)
+        && tracked.acquisitions.get(&run).is_some_and(|first| first.applied < acquisition.sent)
 }

@@ -2,9 +2,10 @@
 //! and that another user is waiting.
 
 use leaselock::clock::WallTime;
-use proto::record::{EndReason, HolderEntry, PastHolder};
+use proto::record::{EndReason, HolderEntry, PastHolder, Record};
 
 use super::Checker;
+use super::ledger::locks::Wanted;
 use super::ledger::users::{CallState, Writer};
 use crate::clock::Time;
 
@@ -84,11 +85,43 @@ impl Checker {
         // it may come from a call for a key's work, which has no ticket and may not have cleared
         // `wanted_since` yet.
         let is_set_by_run = self.locks[lock].work.wanted_since.contains(&since);
-        if !waited && !is_set_by_run && !self.is_time_of_a_ticket(lock, since, own.call) {
+        let is_left_over = is_set_by_run || self.has_cleanup_met_fault(lock, since);
+        if !waited && !is_left_over && !self.is_time_of_a_ticket(lock, since, own.call) {
             self.violate(now, "a lock is wanted only if another user waits", || {
                 format!("p{process}'s {id}")
             });
         }
+    }
+
+    /// Notes who wrote the `wanted_since` in `record`, if the value is new.
+    pub(super) fn note_wanted(&mut self, lock: usize, writer: Writer, record: &Record) {
+        let Some(since) = record.wanted_since else { return };
+        let wanted = Wanted { process: writer.process, sent: writer.sent, faulty_at: None };
+        self.locks[lock].wanted.entry(since).or_insert(wanted);
+    }
+
+    /// Called when a fault hits a request of `process` for `key`.
+    pub(crate) fn request_met_fault(&mut self, now: Time, process: usize, key: &str) {
+        let Some(lock) = self.lock_of(key) else { return };
+        let tracked = &mut self.locks[lock];
+        if let Some(since) = tracked.record.as_ref().and_then(|record| record.wanted_since)
+            && let Some(wanted) = tracked.wanted.get_mut(&since)
+            && wanted.process == process
+        {
+            wanted.faulty_at = Some(now);
+        }
+    }
+
+    /// Whether the waiter that wrote `since` gave up, and then met a fault that may have kept it
+    /// from clearing the value. A holder whose listing is late keeps such a value on purpose.
+    fn has_cleanup_met_fault(&self, lock: usize, since: WallTime) -> bool {
+        let Some(wanted) = self.locks[lock].wanted.get(&since) else { return false };
+        self.calls.iter().any(|call| {
+            let CallState::GivenUp(ended) = call.state else { return false };
+            (call.lock, call.process) == (lock, wanted.process)
+                && (call.began..=ended).contains(&wanted.sent)
+                && wanted.faulty_at.is_some_and(|at| at >= ended)
+        })
     }
 
     /// Infers how a hold ended from who wrote the change that removed it. Returns `None` if the

@@ -181,6 +181,7 @@ impl World {
         }
         if !route.plain {
             self.hosts[process].faulty_at = Some(self.now);
+            self.checker.request_met_fault(self.now, process, operation.key());
         }
         if !route.plain || is_slow(&route, plan.ttl) {
             let host = &mut self.hosts[process];

@@ -45,6 +45,18 @@ pub(crate) struct TrackedLock {
     pub(crate) emptied_until: Option<WallTime>,
     /// Write counts for each process.
     pub(crate) races: BTreeMap<usize, Races>,
+    /// Each value that `wanted_since` has had in the record.
+    pub(crate) wanted: BTreeMap<WallTime, Wanted>,
+}
+
+/// Who wrote one value of `wanted_since`, and what may have kept them from clearing it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wanted {
+    pub(crate) process: usize,
+    /// When the write was sent.
+    pub(crate) sent: Time,
+    /// When a fault last hit a request of `process` for the record, while it had this value.
+    pub(crate) faulty_at: Option<Time>,
 }
 
 /// Counts one process's writes to one lock's record.
@@ -77,6 +89,7 @@ impl TrackedLock {
             quorum_role: QuorumRole::None,
             emptied_until: None,
             races: BTreeMap::new(),
+            wanted: BTreeMap::new(),
         }
     }
 
