@@ -8,8 +8,8 @@ use futures::TryStreamExt;
 use futures::future::join_all;
 use leaselock::clock::Clock as _;
 use leaselock::{LockGuard, Store};
-use leaselock_test_support::bucket::Bucket;
-use leaselock_test_support::clock::ManualClock;
+use leaselock_test_support::bucket::{Bucket, Line};
+use leaselock_test_support::clock::{HookedClock, ManualClock};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::{Entry, Fault};
 use leaselock_test_support::record::{count_writes, record_in, tickets_in};
@@ -295,6 +295,25 @@ async fn processes_that_may_not_list_take_turns_and_leave_no_tickets() {
     let turns = turns_so_far(&users);
     assert!(turns.iter().all(|turns| *turns > 0), "{turns:?}");
     assert_eq!(world.tickets(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_outside_the_queue_removes_a_dead_holder_for_a_newcomer_ahead_of_it() {
+    let world = World::new().with_stopped_store_clock();
+    let (holder, connection) = world.process_with_connection().await;
+    let _guard = holder.lock("x").acquire().await.expect("is free");
+    connection.set_line(Line::Down);
+    let watcher = world.process().await.lock("x").queue(false);
+    let _watching = tokio::spawn(async move { watcher.acquire().await.map(drop) });
+    world.clock.pass(Duration::from_secs(25)).await;
+
+    // The newcomer's clock puts it first, but it would need until 55 s to see the lease expire.
+    let behind = HookedClock::skewed(&world.clock, -3600);
+    let newcomer = world.process_with_clock(&behind).await.lock("x").fair();
+    let _guard = newcomer.acquire().await.expect("acquires");
+
+    let elapsed = world.clock.elapsed();
+    assert!(elapsed < Duration::from_secs(45), "{elapsed:?}");
 }
 
 /// Checks that waiters create and delete tickets on an HTTP store.

@@ -382,8 +382,8 @@ impl Decider<'_> {
             if is_last_attempt {
                 return Some(self.report_busy(NEVER));
             }
-            let (waiter, request) = self.acquire.waiter_mut();
-            return Some(if waiter.join(request) { Next::Retry } else { Next::Blocked(NEVER) });
+            let earlier = earlier.clone();
+            return Some(self.wait_behind(&earlier, cx));
         }
 
         // Holders in a crowd leave their entries behind when they release. Remove those entries
@@ -392,6 +392,24 @@ impl Decider<'_> {
             return Some(self.check_tickets(unlisted, cx));
         }
         None
+    }
+
+    /// Returns the next step for a waiter that could take the lock, but must let `earlier` go
+    /// first. The write batch must be empty.
+    fn wait_behind(&mut self, earlier: &Ticket, cx: &mut Context<'_>) -> Next {
+        let (waiter, request) = self.acquire.waiter_mut();
+        if waiter.join(request) {
+            return Next::Retry;
+        }
+        // Even a waiter that stays out of the queue may have watched a dead holder for longer than
+        // `earlier`, which would need up to a whole TTL to prove the same expiry.
+        if cx.env.store().is_verified
+            && let Some(record) = self.view.snapshot.record()
+            && let Some(next) = self.remove_expired(record, earlier, cx)
+        {
+            return next;
+        }
+        Next::Blocked(NEVER)
     }
 
     /// Returns the tickets of a crowd's holders that neither the current listing nor a read has

@@ -68,7 +68,7 @@ impl Decider<'_> {
     }
 
     /// Removes holders whose own leases have expired, if the first waiter (`head`) has failed to.
-    fn remove_expired(
+    pub(super) fn remove_expired(
         &mut self,
         record: &Record,
         head: &Ticket,
