@@ -15,8 +15,8 @@
 //!
 //! - [`client`] is the interface to the rest of the library.
 //! - [`execute`] sends the requests for the machine's actions.
-//! - [`tickets`], [`dead_if`], [`ticket_probe`] and [`acquire`] implement operations that take
-//!   several requests.
+//! - [`tickets`], [`dead_if`], [`contention`], [`ticket_probe`] and [`acquire`] implement
+//!   operations that take several requests.
 //! - [`record`] is the core, which drives the machines. It calls `execute` only through a callback
 //!   supplied by `client`.
 //! - [`environment`] and [`attachments`] connect a machine to its callers, guards and tickets.
@@ -26,6 +26,7 @@
 mod acquire;
 mod attachments;
 pub(crate) mod client;
+mod contention;
 mod dead_if;
 mod environment;
 mod execute;

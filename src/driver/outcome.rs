@@ -15,6 +15,7 @@ pub(crate) enum AcquireOutcome {
     Busy {
         snapshot: Box<Snapshot>,
         until: BootTime,
+        is_contended: bool,
     },
     /// Only for a quorum's pre-votes and votes. See [`Reply::Free`](proto::machine::Reply::Free).
     Free(Box<Snapshot>),
@@ -23,6 +24,11 @@ pub(crate) enum AcquireOutcome {
 }
 
 impl AcquireOutcome {
+    /// Whether the acquisition gave up only because other processes kept writing the record.
+    pub(super) fn is_contended(&self) -> bool {
+        matches!(self, Self::Busy { is_contended: true, .. })
+    }
+
     /// Extracts the guard. Only for primitives that don't store results.
     ///
     /// # Errors

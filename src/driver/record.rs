@@ -855,8 +855,9 @@ impl LockedRecord<'_> {
                 });
             }
             // We don't turn this into an error yet, because some callers need the snapshot.
-            (Caller::Acquire(reply_to), Ok(Reply::Busy { snapshot, until })) => {
-                self.defer_reply(reply_to, Ok(AcquireOutcome::Busy { snapshot, until }));
+            (Caller::Acquire(reply_to), Ok(Reply::Busy { snapshot, until, is_contended })) => {
+                let busy = AcquireOutcome::Busy { snapshot, until, is_contended };
+                self.defer_reply(reply_to, Ok(busy));
             }
             (Caller::Acquire(reply_to), Ok(Reply::Free(snapshot))) => {
                 self.defer_reply(reply_to, Ok(AcquireOutcome::Free(snapshot)));

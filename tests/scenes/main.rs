@@ -11,6 +11,7 @@
 //! `each` batches and for many processes running the store check share a lot of code with small
 //! tests, so they are in `tests/it`, marked `slow`.
 
+mod crowded_record;
 mod hand_offs;
 mod large_store;
 mod lock_all;

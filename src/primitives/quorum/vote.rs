@@ -80,7 +80,7 @@ impl MemberVote {
     ) {
         let snapshot = match self.try_acquire(Role::PreVote).await {
             Ok(AcquireOutcome::Free(snapshot)) => snapshot,
-            Ok(AcquireOutcome::Busy { snapshot, until }) => {
+            Ok(AcquireOutcome::Busy { snapshot, until, .. }) => {
                 let info = snapshot.info(&self.target.name);
                 report(MemberReport::Busy { floor: snapshot.token_floor(), until, info });
                 return;

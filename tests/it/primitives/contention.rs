@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::TryStreamExt;
-use futures::future::join_all;
+use futures::future::{LocalBoxFuture, join_all};
+use futures::{FutureExt, TryStreamExt};
 use leaselock::clock::Clock as _;
-use leaselock::{LockGuard, Store};
+use leaselock::{ErrorKind, LockGuard, Store};
 use leaselock_test_support::bucket::{Bucket, Line};
 use leaselock_test_support::clock::{HookedClock, ManualClock};
 use leaselock_test_support::emulators::Backend;
@@ -16,8 +16,8 @@ use leaselock_test_support::record::{count_writes, record_in, tickets_in};
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::users::{Users, assert_queue_keeps_pace, turns_of_each};
 use leaselock_test_support::world::World;
-use object_store::ObjectStore;
 use object_store::memory::InMemory;
+use object_store::{ObjectStore, ObjectStoreExt};
 use tokio::task::JoinHandle;
 
 const ROUND_TRIP: Duration = Duration::from_millis(50);
@@ -314,6 +314,99 @@ async fn waiter_outside_the_queue_removes_a_dead_holder_for_a_newcomer_ahead_of_
 
     let elapsed = world.clock.elapsed();
     assert!(elapsed < Duration::from_secs(45), "{elapsed:?}");
+}
+
+/// Each kind of call on the name `x`, with the given timeout.
+type Call = for<'s> fn(&'s Store, Duration) -> LocalBoxFuture<'s, leaselock::Result<()>>;
+const CALLS: [Call; 6] = [
+    |store, limit| {
+        async move { store.lock("x").acquire_timeout(limit).await.map(drop) }.boxed_local()
+    },
+    |store, limit| {
+        async move { store.rwlock("x").reader().acquire_timeout(limit).await.map(drop) }
+            .boxed_local()
+    },
+    |store, limit| {
+        let permit = store.semaphore("x", 9).permits(1);
+        async move { permit.acquire_timeout(limit).await.map(drop) }.boxed_local()
+    },
+    |store, limit| {
+        async move { store.lock_all(["w", "x"]).acquire_timeout(limit).await.map(drop) }
+            .boxed_local()
+    },
+    |store, limit| {
+        async move { store.once("x").start_timeout(limit).await.map(drop) }.boxed_local()
+    },
+    |store, limit| {
+        async move { store.election("x").campaign_timeout(limit).await.map(drop) }.boxed_local()
+    },
+];
+
+/// Makes `call` on a free lock, and lets it lose every race for `lasting`. Returns its error, if
+/// any, and how long it took.
+async fn lose_races(
+    call: Call,
+    limit: Duration,
+    lasting: Duration,
+) -> (Option<ErrorKind>, Duration) {
+    let world = new_world();
+    let store = world.process().await;
+    call(&store, limit).await.expect("is free");
+    world.clock.pass(Duration::from_secs(60)).await;
+
+    let (rival, until) = (world.clone(), world.clock.elapsed() + lasting);
+    let body = world.record("x").encode().expect("encodes");
+    world.bucket.on_put(move |key, _, _| {
+        // Rewriting the same bytes changes the record's version.
+        if key.as_ref() == "x.lock" && rival.clock.elapsed() < until {
+            let put = rival.raw.put(key, body.clone().into());
+            put.now_or_never().expect("is in memory").expect("writes");
+        }
+    });
+
+    let (result, took) = world.clock.timed(call(&store, limit)).await;
+    (result.err().map(|error| error.kind()), took)
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_that_only_loses_races_keeps_trying() {
+    for call in CALLS {
+        for limit in [Duration::ZERO, ROUND_TRIP * 4] {
+            let (error, took) = lose_races(call, limit, Duration::from_millis(3500)).await;
+            assert_eq!(error, None);
+            assert!(took >= Duration::from_millis(3500), "{took:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_that_loses_races_for_five_seconds_is_unavailable() {
+    for call in CALLS {
+        for limit in [Duration::ZERO, ROUND_TRIP * 4] {
+            let (error, took) = lose_races(call, limit, Duration::from_secs(3600)).await;
+            assert_eq!((error, took.as_secs()), (Some(ErrorKind::Unavailable), 5));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn true_refusal_takes_only_the_requests_that_prove_it() {
+    let world = new_world();
+    let (holder, caller) = (world.process().await, world.process().await);
+    let _permit = holder.semaphore("full", 1).permits(1).acquire().await.expect("is free");
+    let _reader = holder.rwlock("wanted").reader().acquire().await.expect("is free");
+    let writer = world.process().await.rwlock("wanted").writer();
+    let _waiting = tokio::spawn(async move { writer.acquire().await.map(drop) });
+    world.clock.pass(Duration::from_secs(2)).await;
+
+    // The reader also has to list the queue, and read the writer's ticket.
+    let refusals =
+        [(caller.semaphore("full", 1).permits(1), 1), (caller.rwlock("wanted").reader(), 3)];
+    for (lock, round_trips) in refusals {
+        let (result, took) = world.clock.timed(lock.try_acquire()).await;
+        assert_eq!(result.expect_err("is busy").kind(), ErrorKind::Busy);
+        assert!(took < ROUND_TRIP * (round_trips + 1), "{took:?}");
+    }
 }
 
 /// Checks that waiters create and delete tickets on an HTTP store.

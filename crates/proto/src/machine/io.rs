@@ -359,6 +359,10 @@ pub enum Reply {
         snapshot: Box<Snapshot>,
         /// The lock is held until this time, or longer if its holders renew.
         until: BootTime,
+        /// Whether only competition for the record stopped the acquisition: it lost too many write
+        /// races or paused too long for a priority ticket, and never saw the lock busy. The lock
+        /// may have had capacity all along, so the caller must not be told that it's busy.
+        is_contended: bool,
     },
     /// The lock is free, but the acquisition didn't take it. Only two roles get this reply: a
     /// [`Role::PreVote`], and a [`Role::Vote`] for a token that was already issued.

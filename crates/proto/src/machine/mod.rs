@@ -325,7 +325,9 @@ impl RecordMachine {
         }
         self.promote_local_waiters(cx);
         if self.priority.has_streak() && !self.in_flight.is_writing() {
-            let has_entry_to_write = self.poll_has_entry_to_write(cx);
+            // A starved acquisition has no entry yet, but is trying to write one.
+            let has_entry_to_write =
+                self.poll_has_entry_to_write(cx) || self.acquirers.has_starved(cx.now.boot);
             self.priority.advance(has_entry_to_write, &self.snapshot, &self.tickets, cx);
         }
         self.advance_tickets();
@@ -487,6 +489,8 @@ impl RecordMachine {
         }
 
         let expects_release = self.poll_expects_release(cx);
+        let is_starved = self.priority.has_streak() && self.acquirers.has_starved(cx.now.boot);
+        let priority = if is_starved { self.priority.rank() } else { None };
         let mut batch = WriteBatch::default();
         let mut first_blocked = None;
         let mut earlier = Earlier::Nobody;
@@ -500,6 +504,7 @@ impl RecordMachine {
                 leases: &self.leases,
                 handoff: &self.handoff,
                 expects_release,
+                priority,
             };
             let round = Round {
                 batch: &mut batch,
@@ -645,7 +650,7 @@ impl RecordMachine {
 
         // Open a priority ticket here rather than on the conflict, which may have made another
         // write unnecessary.
-        if self.writer_of(&pending).is_some() && self.queue.is_usable(cx.now.boot) {
+        if self.writer_of(&pending, cx.now.boot).is_some() && self.queue.is_usable(cx.now.boot) {
             // Recover the shortest TTL in use from the shortest request timeout.
             let ttl = self.request_timeout() * REQUEST_TIMEOUTS_PER_TTL;
             self.priority.open_if_due(ttl, &self.snapshot, &mut self.tickets, &mut self.outbox, cx);
@@ -831,7 +836,7 @@ impl RecordMachine {
 
         self.yield_limiter.on_write_finished(write.source, &outcome, cx.now.boot);
 
-        let writer = self.writer_of(&write);
+        let writer = self.writer_of(&write, cx.now.boot);
         if let WriteOutcome::Conflict(read) = &outcome
             && let Some(winner) = &read.record
         {
@@ -892,9 +897,9 @@ impl RecordMachine {
     /// Returns the kind of writer if `write` qualifies for a priority ticket, because no other
     /// process can make the write for us.
     ///
-    /// Returns `None` for a contender, which can wait to be admitted instead, and for a record
+    /// Returns `None` for a contender that can wait to be admitted instead, and for a record
     /// without a queue.
-    fn writer_of(&self, write: &PendingWrite) -> Option<Writer> {
+    fn writer_of(&self, write: &PendingWrite, now: BootTime) -> Option<Writer> {
         let record = self.snapshot.record().filter(|record| record.kind.has_queue())?;
         let has_entry = |&(id, _): &(HolderId, Mutation)| {
             record.entry(id).is_some() || self.cleanups.has_entry_in(id, record)
@@ -902,6 +907,7 @@ impl RecordMachine {
         match write.source {
             WriteSource::Update if self.updates.may_take_priority() => Some(Writer::Operator),
             WriteSource::Update => None,
+            WriteSource::Acquirers if self.acquirers.has_starved(now) => Some(Writer::Starved),
             // A cleanup that only clears `wanted_since` has no entry, and so doesn't qualify. It
             // isn't worth pausing every other process for.
             WriteSource::Leases | WriteSource::Acquirers => {
@@ -1138,8 +1144,7 @@ impl RecordMachine {
                 // entry was broken or outdated before it had a guard.
                 Resolution::Restart => self.restart_with_new_id(index, cx),
                 Resolution::ReportBusy => {
-                    let snapshot = self.snapshot.clone().into();
-                    let busy = Reply::Busy { snapshot, until: cx.now.boot };
+                    let busy = acquire.reply_after_conflicts(&self.snapshot, cx.now.boot);
                     self.finish_acquisition(index, Ok(busy), cx);
                 }
                 // A request has hung for too long.

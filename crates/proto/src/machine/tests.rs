@@ -27,6 +27,8 @@ use crate::types::error::{Error, ErrorKind};
 use crate::types::holder::Owner;
 use crate::types::time::{BootTime, ClockReading};
 
+mod contention;
+
 const SECOND: Duration = Duration::from_secs(1);
 
 struct Conversation {
@@ -242,7 +244,7 @@ fn lost_race_ends_a_single_attempt_as_busy() {
     talk.respond(Response::Write(WriteOutcome::Conflict(winner)));
 
     talk.expect_no_action();
-    assert!(matches!(talk.reply_to(op), Some(Reply::Busy { .. })));
+    assert!(matches!(talk.reply_to(op), Some(Reply::Busy { is_contended: false, .. })));
 }
 
 #[test]

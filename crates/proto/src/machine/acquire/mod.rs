@@ -58,7 +58,7 @@ use crate::machine::outbox::Outbox;
 use crate::machine::queueing::{OwnTickets, PollSchedule, Queue, longest_pause_with};
 use crate::machine::retry::RetryState;
 use crate::machine::snapshot::Snapshot;
-use crate::record::{Kind, Record};
+use crate::record::{Kind, Mode, Record};
 use crate::storage::is_throttled;
 use crate::types::backoff::RETRYING;
 use crate::types::error::Error;
@@ -185,6 +185,11 @@ impl Acquirers {
         self.pending.iter().any(|acquire| record.entry(acquire.id()).is_some())
     }
 
+    /// Whether any acquisition is [starved](PendingAcquire::is_starved).
+    pub(super) fn has_starved(&self, now: BootTime) -> bool {
+        self.pending.iter().any(|acquire| acquire.is_starved(now))
+    }
+
     /// Whether any acquisition has a deadline.
     pub(super) fn has_deadline(&self) -> bool {
         self.pending.iter().any(|acquire| matches!(acquire.request().wait, Wait::Until(_)))
@@ -273,6 +278,7 @@ impl Acquirers {
     ) -> Option<Cleanup> {
         let acquire = self.pending.remove(index);
         let failures = acquire.failures();
+        let has_seen_busy = acquire.has_seen_busy();
         let wanted_since = acquire.waiter().wanted_since();
         let Withdrawn { op, mut request, mut cleanup } = acquire.withdraw(queue, cx.now.boot);
 
@@ -280,6 +286,9 @@ impl Acquirers {
         self.insert(op, request, outbox, cx);
         // A ticket is usually lost because of an outage, so keep counting the same failure streak.
         self.pending[index].continue_streak(failures);
+        if has_seen_busy {
+            self.pending[index].on_busy_seen();
+        }
 
         // The wait's start time hasn't changed, so our `wanted_since` in the record is still
         // correct.
@@ -347,6 +356,9 @@ impl Acquirers {
                 .must_read_after
                 .is_some_and(|op| !view.snapshot.was_requested_after(op)),
             earlier,
+            fits_with_earlier: earlier == Earlier::Blocked
+                && self.pending[index].request().wait.is_over(cx.now.boot)
+                && self.fits_with_earlier(index, view.snapshot),
             later: self.pending.len() - index - 1,
             polled_at: self.polled_at,
             acquire: &mut self.pending[index],
@@ -358,6 +370,19 @@ impl Acquirers {
             view,
         };
         decider.decide(cx)
+    }
+
+    /// Whether the acquisition at `index` could share the lock with its holders and with every
+    /// earlier acquisition that keeps its place.
+    fn fits_with_earlier(&self, index: usize, snapshot: &Snapshot) -> bool {
+        let earlier = self.pending[..index].iter().filter(|it| it.keeps_its_place());
+        let mut all = earlier.chain([&self.pending[index]]).map(|it| it.request().access);
+        let permits = all.try_fold(0_u32, |sum, access| {
+            (access.mode == Mode::Shared).then(|| sum.saturating_add(access.permits))
+        });
+        permits.is_some_and(|sum| {
+            snapshot.record().is_none_or(|it| it.has_capacity(Mode::Shared, sum))
+        })
     }
 
     /// Returns whether the next poll is due, and otherwise sets the timer. Called after a round

@@ -46,6 +46,10 @@ use crate::types::time::{BootTime, ClockReading};
 /// timeout is derived from the TTL, and can be far longer than the caller meant to wait.
 const TICKET_WAIT_ALLOWANCES: u32 = 2;
 
+/// A shared call that doesn't wait counts as starved once it's this old. That leaves time for the
+/// other processes to notice its priority ticket before the call gives up.
+const STARVED_AFTER: Duration = Duration::from_secs(1);
+
 #[derive(Clone, Debug)]
 pub(in crate::machine) struct PendingAcquire {
     op: OpId,
@@ -70,6 +74,9 @@ pub(in crate::machine) struct PendingAcquire {
     conflicts: u32,
     /// Whether the acquisition lost its last race after its wait ended, and must not write again.
     must_report_busy: bool,
+    /// Whether the call has seen that it couldn't have the lock: there was no capacity, or a waiter
+    /// ahead couldn't be served.
+    has_seen_busy: bool,
     /// Every release that this process had begun by this time has been written. `None` while a
     /// release from before the call may still be unwritten.
     releases_written_until: Option<BootTime>,
@@ -134,6 +141,7 @@ impl PendingAcquire {
             failures: None,
             conflicts: 0,
             must_report_busy: false,
+            has_seen_busy: false,
             releases_written_until: None,
             waiter: Waiter::default(),
             request,
@@ -233,9 +241,37 @@ impl PendingAcquire {
         self.conflicts
     }
 
-    /// Whether the acquisition must report the lock as busy, even if there is capacity.
+    pub(super) fn has_seen_busy(&self) -> bool {
+        self.has_seen_busy
+    }
+
+    pub(super) fn on_busy_seen(&mut self) {
+        self.has_seen_busy = true;
+    }
+
+    /// Whether the acquisition must end with [`Reply::Busy`], even if there is capacity.
     pub(super) fn must_report_busy(&self) -> bool {
         self.must_report_busy
+    }
+
+    /// Whether this reader or request for permits doesn't wait, but has been trying for so long
+    /// that it may take a priority ticket. It can't rely on being admitted: a ticket admits one
+    /// acquisition, and a busy process has many.
+    pub(super) fn is_starved(&self, now: BootTime) -> bool {
+        let request = &self.request;
+        request.wait == Wait::Try
+            && request.access.mode == Mode::Shared
+            && now.since(request.since.boot) >= STARVED_AFTER
+    }
+
+    /// Returns the reply for an acquisition that [must not write again](Self::must_report_busy).
+    pub(in crate::machine) fn reply_after_conflicts(
+        &self,
+        snapshot: &Snapshot,
+        now: BootTime,
+    ) -> Reply {
+        let is_contended = !self.has_seen_busy;
+        Reply::Busy { snapshot: snapshot.clone().into(), until: now, is_contended }
     }
 
     /// Counts a conflict: a write based on `snapshot` lost to `winner`. The write may be another
@@ -244,7 +280,8 @@ impl PendingAcquire {
     /// A caller whose wait is over gets one more attempt, but a distant caller could lose and
     /// repeat that attempt forever. An exclusive caller therefore gives up if another process held
     /// the lock during the call, which makes "busy" a true answer. A shared caller may have had
-    /// capacity all along, so it tolerates several conflicts.
+    /// capacity all along, so it tolerates several conflicts, and its reply then says that it only
+    /// lost races.
     pub(super) fn on_any_write_conflict(
         &mut self,
         snapshot: &Snapshot,
@@ -260,6 +297,7 @@ impl PendingAcquire {
             && tokens.any(|token| Some(token) > counter);
 
         let was_busy = was_taken && self.request.access.mode == Mode::Exclusive;
+        self.has_seen_busy |= was_busy;
         if self.request.wait.is_over(now) && (was_busy || self.conflicts >= MAX_CONFLICTS) {
             self.must_report_busy = true;
         }

@@ -25,7 +25,7 @@ mod tickets;
 mod waiter;
 
 pub(super) use crate::machine::queueing::poll::{PollSchedule, WaitEstimate, longest_pause_with};
-pub(super) use crate::machine::queueing::priority::{Priority, Writer};
+pub(super) use crate::machine::queueing::priority::{Priority, PriorityRank, Writer};
 pub(super) use crate::machine::queueing::queue::Queue;
 pub(super) use crate::machine::queueing::tickets::{OwnTickets, TicketEnd};
 pub(super) use crate::machine::queueing::waiter::Waiter;

@@ -33,11 +33,11 @@ use crate::machine::context::Context;
 use crate::machine::errors::{limit_mismatch, ticket_ended_while_opening, wrong_kind};
 use crate::machine::handoff::HandoffQueues;
 use crate::machine::in_flight::ReadMode;
-use crate::machine::io::{AcquireRequest, Query, Reply, Role};
+use crate::machine::io::{AcquireRequest, Query, Reply, Role, Wait};
 use crate::machine::leases::Leases;
 use crate::machine::op::OpId;
 use crate::machine::outbox::Outbox;
-use crate::machine::queueing::{OwnTickets, Queue};
+use crate::machine::queueing::{OwnTickets, PriorityRank, Queue};
 use crate::machine::snapshot::{NOT_PROVEN_OLD, Snapshot};
 use crate::protocol::admission::quorum::{is_vote, join};
 use crate::protocol::expiry::{Evidence, ExpiryRule, until_first_renewal};
@@ -96,6 +96,9 @@ pub(in crate::machine) struct View<'a> {
     pub(in crate::machine) handoff: &'a HandoffQueues,
     /// Whether one of this process's entries is about to be removed from the record.
     pub(in crate::machine) expects_release: bool,
+    /// The rank of this process's priority ticket, if it also has a starved acquisition. Its
+    /// acquisitions then pause only for older priority tickets.
+    pub(in crate::machine) priority: Option<PriorityRank>,
 }
 
 /// Borrows the state needed for one decision.
@@ -108,6 +111,9 @@ pub(super) struct Decider<'a> {
     pub(super) tickets: &'a mut OwnTickets,
     /// What this process's earlier acquisitions decided in this round.
     pub(super) earlier: Earlier,
+    /// Whether the snapshot has capacity for this acquisition together with all the earlier ones
+    /// that hold a place in the queue. Set only for a last attempt behind a blocked acquisition.
+    pub(super) fits_with_earlier: bool,
     /// The number of acquisitions that decide after this one.
     pub(super) later: usize,
     /// When the acquisitions last read the record.
@@ -147,6 +153,9 @@ impl Decider<'_> {
             return self.finish_if_fresh(Err(error));
         }
 
+        if !is_last_attempt {
+            self.note_if_busy(cx);
+        }
         if let Some(next) = self.wait_for_turn(is_last_attempt, cx) {
             return next;
         }
@@ -187,6 +196,24 @@ impl Decider<'_> {
             // The write batch itself may be what blocks us, so wait for its outcome first.
             AcquireDecision::BusyUntil(_) if !self.batch.is_empty() => Next::Sleep,
             AcquireDecision::BusyUntil(until) => self.wait(until, cx),
+        }
+    }
+
+    /// Remembers that a call with a timeout has seen the lock busy. It may then report that, even
+    /// if its last attempt only loses races.
+    fn note_if_busy(&mut self, cx: &Context<'_>) {
+        let AcquireRequest { wait, access, .. } = *self.acquire.request();
+        let snapshot = self.view.snapshot;
+        if wait == Wait::Forever
+            || self.acquire.has_seen_busy()
+            || !snapshot.was_requested_after(self.acquire.started_op())
+        {
+            return;
+        }
+        let is_full =
+            snapshot.record().is_some_and(|it| !it.has_capacity(access.mode, access.permits));
+        if is_full || self.is_behind_blocked_waiter(cx) {
+            self.acquire.on_busy_seen();
         }
     }
 
@@ -345,8 +372,7 @@ impl Decider<'_> {
         }
 
         if self.acquire.must_report_busy() {
-            let busy = Reply::Busy { snapshot: snapshot.clone().into(), until: cx.now.boot };
-            return Next::Finish(Ok(busy));
+            return Next::Finish(Ok(self.acquire.reply_after_conflicts(snapshot, cx.now.boot)));
         }
 
         // If we can't use the queue, yield for a while to the waiter that set `wanted_since`, and
@@ -525,6 +551,11 @@ impl Decider<'_> {
 
     /// Reports that the lock is busy until `until`. Called when the wait is over.
     fn report_busy(&self, until: BootTime) -> Next {
+        self.give_up(until, false)
+    }
+
+    /// Ends the last attempt with a [`Reply::Busy`] that has these fields.
+    fn give_up(&self, until: BootTime, is_contended: bool) -> Next {
         // Wait for our own releases, so that a task that drops its guard and retries isn't blocked
         // by its old entry. Ignore releases that began after the wait ended: a busy process always
         // has some.
@@ -540,7 +571,8 @@ impl Decider<'_> {
         if !wait.is_over(snapshot.last_seen()) {
             return self.read();
         }
-        self.finish_if_fresh(Ok(Reply::Busy { snapshot: snapshot.clone().into(), until }))
+        let snapshot = snapshot.clone().into();
+        self.finish_if_fresh(Ok(Reply::Busy { snapshot, until, is_contended }))
     }
 
     /// Ends the acquisition with `reply`, which is based only on the snapshot. Reads first if the

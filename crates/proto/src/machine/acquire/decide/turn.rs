@@ -17,7 +17,7 @@ use super::{Decider, Earlier, Next};
 use crate::machine::batch::Mutation;
 use crate::machine::context::{Context, NEVER};
 use crate::machine::io::{Query, Role, TicketLiveness, TicketState};
-use crate::machine::queueing::{WaitEstimate, Waiter, longest_pause_with};
+use crate::machine::queueing::{PriorityRank, WaitEstimate, Waiter, longest_pause_with};
 use crate::protocol::admission::queue::{
     CONFLICTS_BEFORE_PRIORITY, ListedTicket, MAX_OWN_LEASES, MAX_UNLISTED_TURNS, first_overtaken,
     hold_under, is_crowded, ticket_ttl, use_turn,
@@ -39,8 +39,7 @@ const GRACE: Duration = Duration::from_secs(1);
 const GRACE_ROUND_TRIPS: u32 = 5;
 
 /// We wait this many times [`grace`] for a priority ticket to disappear. It usually disappears too
-/// soon to justify a ticket of our own, and a caller that doesn't wait shouldn't get "busy" from a
-/// lock with capacity.
+/// soon to justify a ticket of our own, or the end of a last attempt.
 const PRIORITY_WAIT_GRACES: u32 = 2;
 
 /// With at most this many tickets ahead, a waiter's turn may come before its next poll.
@@ -92,9 +91,15 @@ impl Decider<'_> {
         // could deadlock with an earlier task whose ticket is behind its own.
         if self.acquire.ticket_id().is_none() {
             match (self.earlier, is_last_attempt) {
-                (Earlier::Blocked, true) => return Some(self.report_busy(NEVER)),
+                (Earlier::Blocked, true)
+                    if !self.fits_with_earlier || self.is_behind_blocked_waiter(cx) =>
+                {
+                    return Some(self.report_busy(NEVER));
+                }
                 (Earlier::Blocked | Earlier::Undecided, false) => return Some(Next::Sleep),
-                (Earlier::Undecided, true) | (Earlier::Nobody, _) => {}
+                // An earlier acquisition may be blocked only because it awaits its admission, or
+                // pauses for a priority ticket. That doesn't make the lock busy.
+                (Earlier::Blocked | Earlier::Undecided, true) | (Earlier::Nobody, _) => {}
             }
         }
         // A last attempt can't wait for its turn, but `yield_to_queue` stops it from overtaking.
@@ -112,6 +117,21 @@ impl Decider<'_> {
             None if self.needs_ticket(cx) => Some(self.open_ticket(cx)),
             None => None,
         }
+    }
+
+    /// Whether we know, without another listing, of a waiter ahead that the lock has no capacity
+    /// for.
+    pub(super) fn is_behind_blocked_waiter(&self, cx: &Context<'_>) -> bool {
+        let Some((record, listing)) = self.view.snapshot.record().zip(self.queue.listing()) else {
+            return false;
+        };
+        // A waiter in an older listing may have left, unless the record still says that it waits.
+        let is_recent = self.queue.recent_listing(self.acquire.started_op(), cx.now.boot).is_some();
+        listing.ahead_of(self.place(cx)).iter().any(|ListedTicket { ticket, .. }| {
+            !ticket.has_priority()
+                && (is_recent || record.wanted_since == Some(ticket.since))
+                && !record.has_capacity(ticket.mode, ticket.permits)
+        })
     }
 
     /// Whether an acquisition that has no ticket must take one before continuing.
@@ -359,7 +379,8 @@ impl Decider<'_> {
         // that the unlisted ones have left: their tickets are read below, before any write. Reading
         // them first would waste those requests on a caller that has to yield anyway.
         let unlisted = self.unlisted_crowd_tickets(record, is_last_attempt, cx);
-        if let Some(earlier) = first_overtaken(&without_entries_under(record, &unlisted), ahead) {
+        let remaining = without_entries_under(record, &unlisted);
+        if let Some(earlier) = self.first_in_the_way(&remaining, ahead, is_last_attempt) {
             // Assume that a ticket which appeared during a last attempt is alive. By the time we
             // read it, it might have had its turn, and a distant caller could chase a fast queue
             // forever.
@@ -380,7 +401,8 @@ impl Decider<'_> {
                 }
             }
             if is_last_attempt {
-                return Some(self.report_busy(NEVER));
+                let is_contended = earlier.has_priority() && !self.acquire.has_seen_busy();
+                return Some(self.give_up(NEVER, is_contended));
             }
             let earlier = earlier.clone();
             return Some(self.wait_behind(&earlier, cx));
@@ -392,6 +414,24 @@ impl Decider<'_> {
             return Some(self.check_tickets(unlisted, cx));
         }
         None
+    }
+
+    /// Returns a ticket from `ahead` that forbids writing `record`, which contains our entry.
+    fn first_in_the_way<'t>(
+        &self,
+        record: &Record,
+        ahead: &'t [ListedTicket],
+        is_last_attempt: bool,
+    ) -> Option<&'t Ticket> {
+        // Priority tickets sort first.
+        let (priority, waiters) =
+            ahead.split_at(ahead.partition_point(|listed| listed.ticket.has_priority()));
+        let outranks_us =
+            |ticket: &&Ticket| self.view.priority.is_none_or(|own| PriorityRank::of(ticket) < own);
+        let priority = priority.iter().map(|listed| &listed.ticket).find(outranks_us);
+        let waiter = first_overtaken(record, waiters);
+        // Only a waiter makes the lock busy. A last attempt that has that answer needn't pause.
+        if is_last_attempt { waiter.or(priority) } else { priority.or(waiter) }
     }
 
     /// Returns the next step for a waiter that could take the lock, but must let `earlier` go

@@ -1,0 +1,42 @@
+//! Keeps a call going that has only lost races for the record, so that "busy" is never a guess.
+//!
+//! The machine limits each attempt, and says whether it ended without seeing the lock busy. A
+//! caller that skips its job when the lock is busy must not do so after such an attempt.
+
+use std::time::Duration;
+
+use proto::machine::too_many_conflicts;
+use proto::types::error::Result;
+
+use crate::driver::outcome::AcquireOutcome;
+
+/// How long a call keeps trying while it only loses races, however short its timeout.
+pub(super) const CONTENTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Repeats `attempt` until it acquires the lock `name`, or sees it busy.
+///
+/// The attempts must not wait. A timed wait would get through slightly more often, but it would
+/// queue if the lock filled up, and the caller's wait for holders is already over.
+///
+/// # Errors
+/// Fails with `Unavailable` once `timeout` completes. That cancels the attempt in progress, which
+/// could take many more seconds for a distant caller.
+pub(super) async fn outlast<F: Future<Output = Result<AcquireOutcome>>>(
+    name: &str,
+    attempt: impl Fn() -> F,
+    timeout: impl Future<Output = Result<()>>,
+) -> Result<AcquireOutcome> {
+    let attempts = async {
+        loop {
+            let outcome = attempt().await?;
+            if !outcome.is_contended() {
+                return Ok(outcome);
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        outcome = attempts => outcome,
+        slept = timeout => slept.and(Err(too_many_conflicts(name))),
+    }
+}
