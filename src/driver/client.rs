@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::BoxStream;
 use proto::lease::{DEFAULT_REQUEST_TIMEOUT, LeaseConfig};
-use proto::machine::{AcquireRequest, Role, Update, Wait};
+use proto::machine::{AcquireRequest, Role, Update, Wait, too_many_conflicts};
 use proto::protocol::admission::Access;
 use proto::record::{Explanation, HolderEntry, Kind, MAX_PERMITS, Record};
 use proto::types::error::{Error, ErrorKind, Result};
@@ -16,6 +16,7 @@ use proto::types::token::FencingToken;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::driver::acquire::AcquireHandle;
+use crate::driver::contention::{self, CONTENTION_TIMEOUT};
 pub use crate::driver::guards::ShutdownReport;
 use crate::driver::list::Selection;
 use crate::driver::outcome::AcquireOutcome;
@@ -396,15 +397,43 @@ impl LockTarget {
         telemetry::report_attempt();
 
         let start = || self.start_with_new_id(Arc::clone(&config), wait, has_just_read);
-        let outcome = match &options.dead_if {
+        let began = self.client.store.clock.now();
+        let mut outcome = match &options.dead_if {
             None => start()?.reply().await,
             // Boxed so that this large, rarely used future doesn't bloat every acquisition.
             Some(dead_if) => Box::pin(dead_if.acquire(start, &config.owner, wait)).await,
         };
+        if outcome.as_ref().is_ok_and(AcquireOutcome::is_contended) {
+            outcome = Box::pin(self.outlast_contention(&config, began)).await;
+        }
         if wait != Wait::Try && matches!(outcome, Ok(AcquireOutcome::Busy { .. }) | Err(_)) {
             self.wait_for_withdrawal().await;
         }
         outcome.inspect(telemetry::report_if_busy)
+    }
+
+    /// Continues a call that `began` at this time, and whose first attempt only lost races. See
+    /// [`contention::outlast`].
+    async fn outlast_contention(
+        &self,
+        config: &Arc<LeaseConfig>,
+        began: ClockReading,
+    ) -> Result<AcquireOutcome> {
+        let store = &self.client.store;
+        let deadline = began.boot.plus(CONTENTION_TIMEOUT + store.check_time_since(began.boot));
+        let attempt = || async {
+            // The last attempt's ticket would look like a waiter ahead of us.
+            self.wait_for_withdrawal().await;
+            if store.clock.now().boot >= deadline {
+                return Err(too_many_conflicts(&self.name));
+            }
+            let id = HolderId::from_random(store.rng.bits());
+            let request = self.request(id, Arc::clone(config), Role::Single, Wait::Try);
+            // Keep the call's place, so that later waiters don't count as being ahead of it.
+            let request = AcquireRequest { since: began, ..request };
+            AcquireHandle::start(self.record()?, request, None).reply().await
+        };
+        contention::outlast(&self.name, attempt, self.client.sleep_until(deadline)).await
     }
 
     /// After an unsuccessful acquisition, waits for its ticket to leave the queue.
