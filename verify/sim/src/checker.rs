@@ -11,6 +11,7 @@
 mod attempts;
 mod batch;
 mod batch_info;
+mod busy;
 mod calls;
 mod guards;
 mod holders;

@@ -14,6 +14,8 @@ const SOMETIMES: &[&str] = &[
     "releases unconfirmed",
     "releases dropped",
     "calls that found the lock held",
+    "busy locks explained by a holder",
+    "busy locks explained by a waiter",
     "calls dropped",
     "renewals dropped",
     "holds ended: released",

@@ -13,7 +13,7 @@ use leaselock::{ErrorKind, HolderId};
 use super::Checker;
 use super::ledger::history::UserEvent;
 use super::ledger::locks::{Acquisition, QuorumRole, TrackedLock};
-use super::ledger::users::{CallState, Mode, Outcome, TrackedCall};
+use super::ledger::users::{CallState, Claim, Mode, Outcome, TrackedCall};
 use super::queue::POLL;
 use crate::clock::Time;
 use crate::events::{Check, Event, Events};
@@ -43,6 +43,7 @@ impl Checker {
             limited,
             group,
             work: None,
+            claim: Claim::ALONE,
             began,
             state,
         };

@@ -16,7 +16,7 @@ use proto::record::Mode;
 
 use super::Checker;
 use super::ledger::locks::QuorumRole;
-use super::ledger::users::{CallState, TrackedCall};
+use super::ledger::users::{CallState, Mode as CallMode, TrackedCall};
 use crate::clock::Time;
 use crate::events::{Check, Event, Events};
 use crate::host::{Host, State};
@@ -27,6 +27,12 @@ const WITHOUT_QUEUE: Duration = Duration::from_secs(60);
 
 /// The longest poll interval of a process that is waiting for another process's store check.
 const CHECK_POLL: Duration = Duration::from_secs(3);
+
+/// How long a call may keep trying while it only loses races, however short its timeout.
+const CONTENTION: Duration = Duration::from_secs(5);
+
+/// How long a call with a timeout may then take to leave the queue.
+const WITHDRAWAL: Duration = Duration::from_secs(2);
 
 /// The record counts as busy if the lock was acquired this many more times during one hold.
 const BUSY: u64 = 20;
@@ -144,9 +150,20 @@ impl Checker {
             Mode::Exclusive => (16, Duration::from_millis(250)),
             Mode::Shared => (32, Duration::from_secs(2)),
         };
-        let due =
-            (limit + pauses).mul_f64(self.slow_second) + hosts[process].round_trip * round_trips;
-        events.add(now + due, Event::Check(Check::Return { call, may_pause: true }));
+        let wait = (limit + pauses).mul_f64(self.slow_second);
+        let mut due = now + wait + hosts[process].round_trip * round_trips;
+        if mode == Mode::Shared {
+            due = due.max(self.end_of_contention(call, hosts));
+        }
+        events.add(due, Event::Check(Check::Return { call, may_pause: true }));
+    }
+
+    /// Returns when `call` must have returned if it only loses races, or pauses for priority
+    /// tickets.
+    fn end_of_contention(&self, call: usize, hosts: &[Host]) -> Time {
+        let TrackedCall { process, began, mode, .. } = self.calls[call];
+        let longest = if mode == CallMode::Once { CONTENTION } else { CONTENTION + WITHDRAWAL };
+        began + longest.mul_f64(self.slow_second) + hosts[process].round_trip * 2
     }
 
     pub(super) fn check_return(
@@ -163,10 +180,11 @@ impl Checker {
         if is_checking || !self.is_healthy(process, began, hosts) {
             return;
         }
-        // A call pauses for a priority ticket before it returns "busy".
+        // A call pauses for a priority ticket before it gives up.
         if state == CallState::Pending && may_pause && self.was_paused(lock, began) {
             let pause = Duration::from_secs(2).max(host.round_trip * 10).mul_f64(self.slow_second);
-            return events.add(now + pause, Event::Check(Check::Return { call, may_pause: false }));
+            let due = (now + pause).max(self.end_of_contention(call, hosts));
+            return events.add(due, Event::Check(Check::Return { call, may_pause: false }));
         }
         self.counts.add("calls whose return was checked");
         if state == CallState::Pending {

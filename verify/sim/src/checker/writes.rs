@@ -63,6 +63,7 @@ impl Checker {
         }
         self.tickets.note_marks(writer, &record);
         self.note_wanted(lock, writer, &record);
+        self.note_occupancy(now, lock, &record);
         let previous = self.locks[lock].record.take();
         if self.locks[lock].kind == Kind::Once {
             self.key_written(now, lock, writer, previous.as_ref(), &record);

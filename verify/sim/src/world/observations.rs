@@ -37,12 +37,16 @@ impl World {
         if outcome == Outcome::Failed(ErrorKind::PermissionDenied) {
             self.checker.judge_denial(self.now, call, &self.hosts);
         }
+        if outcome == Outcome::Held {
+            self.checker.judge_busy(self.now, call, &self.hosts);
+        }
         self.checker.call_ends(self.now, call, outcome, shut_down, &mut self.events);
     }
 
-    /// Schedules a check that the call returns in time, if its `mode` doesn't wait, or waits only
-    /// for `limit`.
+    /// Notes the call's `claim`. Also schedules a check that the call returns in time, if its
+    /// `mode` doesn't wait, or waits only for `limit`.
     pub(crate) fn expect_return(&mut self, call: usize, mode: Mode, limit: Duration, claim: Claim) {
+        self.checker.call_claims(call, claim);
         let limit = match mode {
             Mode::Once => Duration::ZERO,
             Mode::Until => limit,

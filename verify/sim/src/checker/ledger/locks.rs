@@ -47,6 +47,17 @@ pub(crate) struct TrackedLock {
     pub(crate) races: BTreeMap<usize, Races>,
     /// Each value that `wanted_since` has had in the record.
     pub(crate) wanted: BTreeMap<WallTime, Wanted>,
+    /// How full each version of the record was, oldest first.
+    pub(crate) occupancy: Vec<Occupancy>,
+}
+
+/// How much of a lock was held in one version of its record.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Occupancy {
+    pub(crate) from: Time,
+    pub(crate) holders: usize,
+    pub(crate) has_exclusive_holder: bool,
+    pub(crate) free_permits: u64,
 }
 
 /// Who wrote one value of `wanted_since`, and what may have kept them from clearing it.
@@ -90,6 +101,7 @@ impl TrackedLock {
             emptied_until: None,
             races: BTreeMap::new(),
             wanted: BTreeMap::new(),
+            occupancy: Vec::new(),
         }
     }
 

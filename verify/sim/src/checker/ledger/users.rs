@@ -39,6 +39,8 @@ pub(crate) struct TrackedCall {
     pub(crate) group: Option<HandoffGroup>,
     /// Set if the call asks to run a key's work.
     pub(crate) work: Option<WorkCall>,
+    /// The share of the lock that the call asks for.
+    pub(crate) claim: Claim,
     pub(crate) began: Time,
     pub(crate) state: CallState,
 }
