@@ -7,6 +7,7 @@
 
 mod clouds;
 mod command;
+mod contention;
 mod directory;
 mod handoff;
 mod leases;
@@ -36,6 +37,7 @@ pub(crate) const AREAS: &[(&str, &[Mutant])] = &[
     ("handoff", handoff::MUTANTS),
     ("queue", queue::MUTANTS),
     ("steady", steady::MUTANTS),
+    ("contention", contention::MUTANTS),
     ("primitives", primitives::MUTANTS),
     ("command", command::MUTANTS),
     ("python", python::MUTANTS),

@@ -116,7 +116,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[insert(
             TURN,
-            "if let Some(earlier) = first_overtaken(",
+            "let remaining = without_entries_under(",
             "if !unlisted.is_empty() { return Some(self.check_tickets(unlisted, cx)); }",
         )],
     },
