@@ -92,9 +92,6 @@ export class Lock {
 
   /**
    * Like `acquire`, but returns null if the lock is busy. You can still use `await using`, which accepts null.
-   *
-   * When several processes contend for a read-write lock or semaphore, a reader or permit can be refused even though
-   * there's free capacity.
    */
   async tryAcquire(options?: Pick<CallOptions, "signal">): Promise<OwnedGuard | null> {
     const { signal } = checkOptions(options, { signal: checkSignal }, "tryAcquire()");

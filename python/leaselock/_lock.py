@@ -168,9 +168,6 @@ class Lock:
         """Acquire the lock if it's free, and return a `Guard`, or else None.
 
         The lock stays held in the same way as after `acquire`.
-
-        If several processes are contending for a read-write lock or semaphore,
-        a read lock or permit can be refused even though there's free capacity.
         """
         acquisition = self._acquisition(0.0, if_busy=None)
         try:

@@ -121,9 +121,6 @@ impl Lock {
     /// As with tokio's `try_lock`, a busy lock is an error, so `?` never lets your code continue
     /// without the lock. The lock also counts as busy if another process takes it during this call.
     ///
-    /// When several processes contend for a read-write lock or semaphore, a request to read or for
-    /// a permit can fail despite free capacity, because the call gives up after losing eight races.
-    ///
     /// The call takes over from a crashed holder if it can prove that the lease has expired. The
     /// store's clock is usually enough for that. Otherwise it takes two calls through the same
     /// store handle, a little more than the lease's TTL apart, that find the lease unchanged.
@@ -144,7 +141,8 @@ impl Lock {
     /// # Errors
     /// Returns [`Busy`](ErrorKind::Busy) if someone else holds the lock. The error names the
     /// [holder](crate::Error::holder). Other errors are the same as for [`acquire`](Self::acquire),
-    /// except that `Unavailable` is returned after four consecutive failed requests.
+    /// except that `Unavailable` is returned after four consecutive failed requests, or after 5 s
+    /// of losing write races for a lock that had capacity.
     ///
     /// # Cancel safety
     /// Same as [`acquire`](Self::acquire).
