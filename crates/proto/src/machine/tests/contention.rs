@@ -27,7 +27,7 @@ impl Conversation {
         queue: &[Ticket],
         pick: impl Fn(&mut Self, Option<&Action>) -> Option<T>,
     ) -> T {
-        for _ in 0..200 {
+        for _ in 0..5000 {
             let action = self.next_action();
             let picked = pick(self, action.as_ref());
             match action {
