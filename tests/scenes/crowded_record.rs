@@ -16,9 +16,10 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The calls' errors, if any, and how long each call took.
 type Calls = Vec<(Option<ErrorKind>, Duration)>;
 
-/// Returns one permit of a semaphore that these scenes never fill.
+/// Returns one permit of a semaphore that these scenes never fill, even if five seconds of calls
+/// are served at once.
 fn permit(store: &Store) -> Lock {
-    store.semaphore("api", 200).permits(1)
+    store.semaphore("api", 1000).permits(1)
 }
 
 /// Runs `processes` processes for `seconds`. Each asks for a permit about ten times a second, with
@@ -91,7 +92,7 @@ async fn eight_busy_processes_are_never_told_that_the_semaphore_is_busy() {
 #[ignore = "slow"]
 async fn distant_holder_keeps_its_lease_beside_starved_processes() {
     let mut has_had_competition = false;
-    for (processes, round_trip) in [(3, ms(150)), (3, ms(400)), (6, ms(150))] {
+    for (processes, round_trip) in [(6, ms(150)), (3, ms(150)), (3, ms(400))] {
         let world = cloud();
         let connection = world.bucket.connect();
         connection.answer_after(&world.clock, round_trip);
