@@ -71,7 +71,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             PROTO,
             "machine::tests::contention::starved_reader_pauses_only_for_older_priority_tickets",
         ),
-        edits: &[replace(TURN, "PriorityRank::of(ticket) < own", "true")],
+        edits: &[replace(TURN, "self.view.priority", "None::<PriorityRank>")],
     },
     Mutant {
         name: "one-more-attempt",
