@@ -149,9 +149,9 @@ class Guard(Leased):
         renewing) or "broken" (someone took the lock away). `reason` has
         details, such as an exception's class.
 
-        Only one hold is described, so a reader or another permit holder can
-        hide an earlier failure. If you need to know about failures, acquire a
-        plain lock inside this one and read `previous` on that lock's guard.
+        A writer is told about the last writer, whichever readers came in
+        between. A reader or a holder of permits is told only about the last
+        hold to end, which can hide an earlier failure.
         """
         previous: dict[str, Any] | None = from_json(self._handle.previous)
         return previous

@@ -364,10 +364,9 @@ impl LockGuard {
     /// Returns the previous hold of this lock, including how it [ended](PastHolder::ended).
     ///
     /// Check whether the previous holder's work [may be half
-    /// done](crate::inspect::EndReason::may_be_half_done) before you build on it. The result
-    /// describes only one hold, so an intervening reader or holder of another permit can hide a
-    /// failure. If you need to be sure, take a plain lock inside this one and call this method on
-    /// its guard.
+    /// done](crate::inspect::EndReason::may_be_half_done) before you build on it. A writer is
+    /// told about the last writer, whichever readers came in between. A reader or a holder of
+    /// permits is told only about the last hold to end, which can hide an earlier failure.
     ///
     /// Returns `None` for the first holder. Also returns `None` after a hand-off within this
     /// process, where the previous holder released the lock.

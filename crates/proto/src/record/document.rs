@@ -338,6 +338,20 @@ impl Record {
         self.history.iter().rfind(|hold| hold.is_run && hold.may_have_been_used())
     }
 
+    /// Like [`previous`](Self::previous), but skips the readers of a read-write lock. They must not
+    /// hide a writer's failure from the next writer.
+    pub fn previous_writer(&self) -> Option<&SharedHistoryEntry> {
+        self.history.iter().rfind(|hold| hold.concerns_next_writer())
+    }
+
+    /// Returns the predecessor to report to the holder of `entry`, which must not be a run.
+    pub fn previous_of(&self, entry: &HolderEntry) -> Option<&SharedHistoryEntry> {
+        match entry.mode {
+            Mode::Exclusive => self.previous_writer(),
+            Mode::Shared => self.previous(),
+        }
+    }
+
     /// Returns the last unsuccessful hold, even if later holds succeeded. For a key, only runs
     /// count.
     pub fn last_failure(&self) -> Option<&SharedHistoryEntry> {
@@ -370,9 +384,10 @@ impl Record {
     /// - The last hold that may have done work. Otherwise sixteen cancelled waiters could hide a
     ///   crash from the next holder.
     /// - The last run of a key, which plain holds could otherwise push out.
+    /// - The last writer of a read-write lock, which readers could otherwise push out.
     /// - The last failure and the last success, so that an operator can still see them the next
     ///   morning for a job that runs every minute.
-    fn pinned_holds(&self) -> [Option<usize>; 4] {
+    fn pinned_holds(&self) -> [Option<usize>; 5] {
         // Don't retain a forgotten success. If it outlasted its `Forgotten` entry, it would count
         // as a success again.
         let ends = || self.history.iter().map(|hold| (hold.token, &hold.ended));
@@ -382,6 +397,7 @@ impl Record {
         [
             self.history.iter().rposition(|hold| hold.concerns_next_holder()),
             self.history.iter().rposition(|hold| hold.is_run && hold.may_have_been_used()),
+            self.history.iter().rposition(|hold| hold.concerns_next_writer()),
             self.history.iter().rposition(|hold| self.is_failure(hold)),
             self.history.iter().rposition(is_success),
         ]
@@ -407,7 +423,8 @@ impl Record {
         at: WallTime,
     ) {
         let Some(index) = self.holders.iter().position(|entry| entry.id == id) else { return };
-        let mut hold = self.holders.remove(index).into_history_entry(EndReason::Released, at);
+        let mut hold =
+            self.holders.remove(index).into_history_entry(self.kind, EndReason::Released, at);
         if let Some(explanation) = explanation {
             hold.explain(explanation.clone());
         }
@@ -440,7 +457,9 @@ impl Record {
     ) {
         for entry in std::mem::take(&mut self.holders) {
             match end_reason(&entry) {
-                Some(ended) => self.record_end_of_hold(entry.into_history_entry(ended, at)),
+                Some(ended) => {
+                    self.record_end_of_hold(entry.into_history_entry(self.kind, ended, at))
+                }
                 None => self.holders.push(entry),
             }
         }
@@ -486,6 +505,7 @@ impl Record {
             stamped_at: None,
             ended: EndReason::Forgotten,
             is_run: true,
+            is_reader: false,
             by: request.by,
             reason: request.reason,
             unknown: UnknownFields::new(),
@@ -512,6 +532,7 @@ impl Record {
             stamped_at: None,
             ended: EndReason::Reset,
             is_run: true,
+            is_reader: false,
             by: request.by,
             reason: request.reason,
             unknown: UnknownFields::new(),
@@ -786,6 +807,37 @@ mod tests {
         assert_eq!(record.previous().unwrap().id, id(1));
         assert_eq!(record.recent_history().len(), MAX_HISTORY - 1);
         assert!(record.may_have_forgotten(id(2)));
+    }
+
+    fn add_past_reader(record: &mut Record, number: u128, ended: EndReason) {
+        add_holder(record, number, Mode::Shared);
+        record.move_holder_to_history(id(number), ended, NOW);
+    }
+
+    #[test]
+    fn last_writer_stays_however_many_readers_follow_and_however_they_end() {
+        for ended in [EndReason::Failed, EndReason::Released] {
+            let mut record = free(Kind::RwLock);
+            add_past_hold(&mut record, 1, EndReason::Expired);
+            add_past_hold(&mut record, 2, ended);
+            add_past_reader(&mut record, 3, EndReason::Failed);
+            for number in 4..=40 {
+                add_past_reader(&mut record, number, EndReason::Released);
+            }
+
+            let record = Record::decode(&record.encode().unwrap()).unwrap();
+            assert_eq!(record.history.len(), MAX_HISTORY);
+            assert_eq!(record.previous_writer().unwrap().id, id(2));
+            assert_eq!(record.previous().unwrap().id, id(40));
+            assert_eq!(record.recent_history().len(), MAX_HISTORY - 2);
+        }
+    }
+
+    #[test]
+    fn permits_are_not_marked_as_readers() {
+        let mut record = free(Kind::Semaphore);
+        add_past_reader(&mut record, 1, EndReason::Failed);
+        assert!(!record.history[0].is_reader);
     }
 
     #[test]

@@ -49,6 +49,10 @@ pub struct HistoryEntry {
     /// Whether this entry concerns a key's work rather than a plain hold.
     #[serde(rename = "run", skip_serializing_if = "std::ops::Not::not")]
     pub is_run: bool,
+    /// Whether the holder only ever had the read side of a read-write lock. A client that doesn't
+    /// know this field omits it, so its readers count as writers.
+    #[serde(rename = "reader", skip_serializing_if = "std::ops::Not::not")]
+    pub is_reader: bool,
     /// The operator who broke the lease or erased the result, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
@@ -72,6 +76,12 @@ impl HistoryEntry {
         self.may_have_been_used() && self.ended != EndReason::Forgotten
     }
 
+    /// Whether this hold can be reported to the next exclusive holder as its predecessor. A reader
+    /// can't: it neither leaves work half done nor repairs any.
+    pub(super) fn concerns_next_writer(&self) -> bool {
+        self.concerns_next_holder() && !self.is_reader
+    }
+
     /// Whether this hold counts towards the job's status in a record of this `kind`.
     pub(super) fn counts_for(&self, kind: Kind) -> bool {
         counts_for(kind, self.is_run)
@@ -93,6 +103,7 @@ impl HistoryEntry {
             to: fields.time("to")?,
             stamped_at: fields.optional("stamped_at", Fields::time)?,
             is_run: fields.lenient("run", Value::as_bool).unwrap_or(false),
+            is_reader: fields.lenient("reader", Value::as_bool).unwrap_or(false),
             ended: from_word(&fields.word("ended")?).expect("an unknown word becomes `Other`"),
             by: fields.optional("by", Fields::free_text)?,
             reason: fields.optional("reason", Fields::free_text)?,
@@ -379,6 +390,7 @@ mod tests {
             stamped_at: None,
             ended,
             is_run: false,
+            is_reader: false,
             by: None,
             reason: None,
             unknown: UnknownFields::new(),

@@ -32,6 +32,9 @@ pub struct HolderEntry {
     pub token: FencingToken,
     /// Whether other holders can share the lock with this one.
     pub mode: Mode,
+    /// Whether this reader was a writer until it downgraded. Its hold counts as a writer's.
+    #[serde(rename = "downgraded", skip_serializing_if = "std::ops::Not::not")]
+    pub is_downgraded: bool,
     /// The number of semaphore permits held, or 1 for other kinds.
     pub permits: u32,
     /// Whether the holder is running a key's work. Any other holder of a key has a *plain hold*,
@@ -112,6 +115,7 @@ impl HolderEntry {
             is_run: false,
             ticket: None,
             ttl,
+            is_downgraded: false,
             is_final: false,
             was_in_crowd: false,
             renewals: 0,
@@ -222,8 +226,13 @@ impl HolderEntry {
         *other == Self { saved_last_modified, was_in_crowd, ..self.clone() }
     }
 
-    /// Converts this entry to a history entry that ended at time `at` for the reason `ended`.
-    pub(crate) fn into_history_entry(self, ended: EndReason, at: WallTime) -> HistoryEntry {
+    /// Converts this entry of a `kind` record to a hold that `ended` at time `at`.
+    pub(crate) fn into_history_entry(
+        self,
+        kind: Kind,
+        ended: EndReason,
+        at: WallTime,
+    ) -> HistoryEntry {
         HistoryEntry {
             id: self.id,
             token: self.token,
@@ -232,6 +241,7 @@ impl HolderEntry {
             to: at,
             ended,
             is_run: self.is_run,
+            is_reader: kind == Kind::RwLock && self.mode == Mode::Shared && !self.is_downgraded,
             stamped_at: None,
             by: None,
             reason: None,
@@ -266,6 +276,7 @@ impl HolderEntry {
             is_run: fields.lenient("run", Value::as_bool) == Some(true) && kind == Kind::Once,
             ticket,
             ttl: fields.ttl("ttl_ms")?,
+            is_downgraded: fields.lenient("downgraded", Value::as_bool).unwrap_or(false),
             is_final: fields.lenient("final", Value::as_bool).unwrap_or(false),
             was_in_crowd: fields.lenient("crowd", Value::as_bool).unwrap_or(false),
             renewals,
