@@ -33,8 +33,8 @@ export interface Guard {
    *
    * Unless its `ended` is "released", check whether the previous holder left its work half done.
    *
-   * This describes only one hold, so a hold by a reader or by another permit's holder can hide an earlier failure. If
-   * you need to be sure, take a plain lock inside this one, and read `previous` from that lock's guard.
+   * A writer is told about the last writer, whichever readers came in between. A reader or a holder of permits is told
+   * only about the last hold to end, which can hide an earlier failure.
    */
   readonly previous: PastHolder | null;
   /**

@@ -413,6 +413,7 @@ pub fn downgrade(current: &Record, own: OwnEntry) -> Result<Record, EntryLost> {
     let mut record = current.clone();
     let entry = confirmed_entry(&mut record, own)?;
     entry.mode = Mode::Shared;
+    entry.is_downgraded = true;
     Ok(record)
 }
 

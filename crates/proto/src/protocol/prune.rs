@@ -214,7 +214,9 @@ fn reason_to_keep(free: &Record, store: StoreTime, rules: &Rules) -> Option<Kept
     }
     // The next holder may need to repair half-done work. And a key that was given up on would run
     // again if its attempt count were lost.
-    if !rules.crashes && (free.attempts > 0 || previous.is_some_and(EndReason::may_be_half_done)) {
+    let is_half_done = previous.is_some_and(EndReason::may_be_half_done)
+        || free.previous_writer().is_some_and(|hold| hold.ended.may_be_half_done());
+    if !rules.crashes && (free.attempts > 0 || is_half_done) {
         return Some(KeptReason::Crashed);
     }
 
@@ -361,6 +363,20 @@ mod tests {
         assert_eq!(knowing(TicketStatus::Closed, &USUAL), Verdict::Delete);
         assert_eq!(knowing(TicketStatus::Ended, &USUAL), Verdict::Keep(KeptReason::Crashed));
         assert_eq!(knowing(TicketStatus::Ended, &ALL), Verdict::Delete);
+    }
+
+    #[test]
+    fn crashed_writer_keeps_its_record_although_a_reader_followed() {
+        let mut record = Record::free(Kind::RwLock, 1, token(7));
+        for (ticket, ended) in [
+            (crate::protocol::testing::writer(1), EndReason::Expired),
+            (reader(2), EndReason::Released),
+        ] {
+            record = admitted(&record, &[ticket]);
+            record.move_holders_to_history(|_| Some(ended.clone()), wall(1000));
+        }
+
+        assert_eq!(when_old(&record, &USUAL), Verdict::Keep(KeptReason::Crashed));
     }
 
     #[test]

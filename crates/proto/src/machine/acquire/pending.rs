@@ -640,7 +640,7 @@ impl PendingAcquire {
             let grant = lease.grant(self.request, own.entry.token, previous);
             Grant { failed_attempts: own.record.attempts, ..grant }
         } else {
-            lease.grant(self.request, own.entry.token, own.record.previous().cloned())
+            lease.grant(self.request, own.entry.token, own.record.previous_of(own.entry).cloned())
         };
         outbox.reply(self.op, Ok(Reply::Granted(grant)));
 
