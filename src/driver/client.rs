@@ -16,6 +16,7 @@ use proto::types::token::FencingToken;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::driver::acquire::AcquireHandle;
+use crate::driver::candidate::pause_before_campaign;
 use crate::driver::contention::{self, CONTENTION_TIMEOUT};
 pub use crate::driver::guards::ShutdownReport;
 use crate::driver::list::Selection;
@@ -366,8 +367,50 @@ impl LockTarget {
     ) -> BoxFuture<'a, Result<LockGuard>> {
         Box::pin(async move {
             self.refuse_endless_wait(wait)?;
-            self.acquire(options, wait).await?.into_guard(&self.name)
+            let outcome = if options.yields_after_failure && wait != Wait::Try {
+                // Boxed so that this rarely used future doesn't bloat every acquisition.
+                Box::pin(self.campaign(options, wait)).await
+            } else {
+                self.acquire(options, wait).await
+            };
+            outcome?.into_guard(&self.name)
         })
+    }
+
+    /// Like [`acquire`](Self::acquire), but first pauses if this candidate's last term went wrong.
+    /// The read that shows this replaces the acquisition's first read.
+    async fn campaign(&self, options: &LockOptions, wait: Wait) -> Result<AcquireOutcome> {
+        let config = self.lease_config(options)?;
+        let clock = &self.client.store.clock;
+        // Keep the handle until we return, or the machine would forget what it has read.
+        let record = self.record()?;
+        self.client.ensure_open()?;
+
+        // A bare 404 can be trusted here, because the acquisition creates a missing record.
+        let request_timeout = config.request_timeout;
+        let update = Update { request_timeout, doubts_bare_404: false, ..Update::DEFAULT };
+        let give_up_at = wait.clamp_to_deadline(clock.now().boot.plus(request_timeout));
+        let snapshot = tokio::select! {
+            biased;
+            snapshot = record.read(update) => snapshot.ok(),
+            _ = self.client.sleep_until(give_up_at) => None,
+        };
+        // Leave a failing store to the acquisition, which retries and reports the error.
+        let Some(snapshot) = snapshot else { return self.acquire(options, wait).await };
+
+        let now = clock.now();
+        let pause = snapshot
+            .record()
+            .map_or(Duration::ZERO, |current| pause_before_campaign(current, &config, now.wall));
+        if pause.is_zero() {
+            return self.acquire_after_read(options, wait, true).await;
+        }
+
+        tracing::info!(election = %self.name, ?pause, "letting other candidates go first");
+        self.client.sleep_until(wait.clamp_to_deadline(now.boot.plus(pause))).await?;
+        // A deadline that has passed would leave no time to take a free lock.
+        let wait = if wait.is_over(clock.now().boot) { Wait::Try } else { wait };
+        self.acquire(options, wait).await
     }
 
     /// Acquires the lock with a new holder id.

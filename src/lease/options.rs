@@ -89,6 +89,10 @@ pub struct LockOptions {
     /// Whether the lease may be handed off to a waiter in this process without a request.
     #[doc(hidden)]
     pub local_handoff: bool,
+    /// Whether to let other waiters go first after this owner's hold failed or reached `max_hold`.
+    /// Only for an election's candidates.
+    #[doc(hidden)]
+    pub yields_after_failure: bool,
     /// How often to poll while the lock is busy.
     #[doc(hidden)]
     pub polling: PollPolicy,
@@ -110,6 +114,7 @@ impl Default for LockOptions {
             queue: true,
             store_clock: true,
             local_handoff: true,
+            yields_after_failure: false,
             polling: PollPolicy::new(),
             dead_if: None,
         }

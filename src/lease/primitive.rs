@@ -55,6 +55,7 @@ impl Primitive {
             note: _,
             store_clock: _,
             local_handoff: _,
+            yields_after_failure: _,
             max_hold: _,
             renew_every,
             auto_renew,

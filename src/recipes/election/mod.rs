@@ -161,6 +161,7 @@ impl Election {
         // queue too: a standby may wait for months and the order doesn't matter, so it would be
         // wasteful to keep renewing a ticket.
         let mut options = self.options.clone().local_handoff(false).queue(false);
+        options.yields_after_failure = true;
 
         // Always write a payload. An acquisition without one keeps the stored payload, so observers
         // would see the former leader's address under the new leader's name.
@@ -174,6 +175,10 @@ impl Election {
     ///
     /// Once the store has responded, the campaign survives outages of any length. During an outage,
     /// it logs a warning every 30 to 45 s.
+    ///
+    /// If this candidate's last term failed or reached `max_hold`, it leaves the free lock to the
+    /// standbys for one polling interval, 5 s by default. That also applies after a restart on the
+    /// same host with the same [`owner`](Self::owner).
     ///
     /// # Errors
     /// The same as [`Lock::acquire`], except that [`Unavailable`](ErrorKind::Unavailable) is
@@ -202,7 +207,8 @@ impl Election {
 
     /// Campaigns until this candidate is elected, waiting for at most `limit`.
     ///
-    /// A limit of zero doesn't wait, and `None` waits forever.
+    /// A limit of zero doesn't wait, and `None` waits forever. The limit also ends the pause after
+    /// a failed term, and the candidate then takes the lock if it's free.
     ///
     /// # Errors
     /// With a limit, the same as [`Lock::acquire_timeout`]. In particular, returns
