@@ -25,6 +25,7 @@
 
 mod acquire;
 mod attachments;
+mod candidate;
 pub(crate) mod client;
 mod contention;
 mod dead_if;
