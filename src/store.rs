@@ -481,13 +481,23 @@ impl Store {
         prune::run(&self.client, prefix, options).boxed()
     }
 
-    /// Releases every lock held through this store, and waits for any writes that dropped futures
-    /// left in flight.
+    /// Tells the work under this store's locks to stop, releases the locks, and waits for any
+    /// writes that dropped futures left in flight.
     ///
     /// From then on, all acquisitions fail with [`ShutDown`](crate::ErrorKind::ShutDown), including
-    /// those that are already waiting. Work inside [`run`](crate::LockGuard::run), `with` or `lead`
-    /// is dropped at an await point. Every guard that still exists is recorded in the history as
-    /// `interrupted`, so first release or drop any guard whose work is done.
+    /// those that are already waiting, and [`is_held`](crate::LockGuard::is_held) returns `false`.
+    /// Work inside [`run`](crate::LockGuard::run), `with` or `lead` is dropped at an await point.
+    /// Every guard that still exists is recorded in the history as `interrupted`, so first release
+    /// or drop any guard whose work is done.
+    ///
+    /// The shutdown neither waits for running work nor releases its lock. These locks are renewed
+    /// until their work ends, and then released in the background:
+    ///
+    /// - A lock whose work inside `run`, `with` or `lead` hasn't reached an await point yet.
+    /// - A lock that another thread acquired through [`block_on`](crate::block_on). Its work ends
+    ///   when the guard is released or dropped.
+    ///
+    /// Any other guard is released at once, so do async work inside `run` or `with`.
     ///
     /// A [`once`](Self::once) run is the exception, because interrupting it would make the next
     /// caller repeat the work. It keeps its key and records its success as usual, so let it finish

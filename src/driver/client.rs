@@ -2,6 +2,7 @@
 //! [`LockTarget`] for one lock in that store. `Client` also wires the parts of the driver together.
 
 use std::sync::Arc;
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
@@ -270,7 +271,7 @@ impl Client {
         self.driver.record_uses()
     }
 
-    /// Refuses new work, cancels all acquisitions, releases all guards, and waits for the writes.
+    /// Refuses new work, cancels all acquisitions, releases idle guards, and waits for the writes.
     ///
     /// # Cancel safety
     /// Once the future has been polled, dropping it doesn't stop the shutdown.
@@ -282,17 +283,18 @@ impl Client {
 
             // Use a detached task, or the shutdown would wait for itself.
             let (reply_to, report) = oneshot::channel();
+            let caller = thread::current().id();
             self.detached_tasks.clone().spawn(async move {
-                let _ = reply_to.send(self.release_and_flush().await);
+                let _ = reply_to.send(self.release_and_flush(caller).await);
             });
             // There's no report if the runtime dropped the task.
             report.await.unwrap_or_default()
         })
     }
 
-    /// Releases all guards and waits up to [`SHUTDOWN_TIMEOUT`] for this store's writes to finish.
+    /// Releases idle guards and waits up to [`SHUTDOWN_TIMEOUT`] for this store's writes to finish.
     /// Leases that haven't been released by then are left to expire.
-    async fn release_and_flush(&self) -> ShutdownReport {
+    async fn release_and_flush(&self, caller: ThreadId) -> ShutdownReport {
         let mut report = ShutdownReport::default();
         let flushed = async {
             // Record these holds as interrupted: the program hasn't said that their work is
@@ -302,7 +304,10 @@ impl Client {
             // Don't release the keys of `once` runs. We can't stop their work, and the next caller
             // would repeat it.
             let is_lock = |kind| kind != Kind::Once;
-            self.services.guards.release_all(cause, is_lock, &mut report).await;
+            self.services
+                .guards
+                .release_all(cause, is_lock, caller, &self.detached_tasks, &mut report)
+                .await;
 
             // Cancelled acquisitions and previously dropped guards may still have writes pending.
             self.services.wait_for_shutdown_tokens().await;
@@ -449,6 +454,9 @@ impl LockTarget {
         if outcome.as_ref().is_ok_and(AcquireOutcome::is_contended) {
             outcome = Box::pin(self.outlast_contention(&config, began)).await;
         }
+        if let Ok(AcquireOutcome::Acquired(guard)) = &outcome {
+            guard.state.on_delivered();
+        }
         if wait != Wait::Try && matches!(outcome, Ok(AcquireOutcome::Busy { .. }) | Err(_)) {
             self.wait_for_withdrawal().await;
         }
@@ -573,6 +581,7 @@ impl LockTarget {
         match acquisition.reply().await? {
             AcquireOutcome::Acquired(guard) => {
                 guard.state.on_resumed();
+                guard.state.on_delivered();
                 Ok(guard)
             }
             // Defensive: the machine grants a resumed lease immediately, and never reports it as

@@ -229,7 +229,7 @@ impl LockGuard {
     /// # }
     /// ```
     pub fn is_held(&self) -> bool {
-        let is_held = self.state.is_held();
+        let is_held = self.state.allows_work();
         if !is_held {
             Holding::on_told_to_stop(&self.state);
         }
@@ -772,7 +772,7 @@ impl LockGuard {
     ///
     /// # Errors
     /// - [`Lost`](crate::ErrorKind::Lost): the lease was lost or overdue before the work finished.
-    /// - [`ShutDown`](crate::ErrorKind::ShutDown): a shutdown released the lock before the work
+    /// - [`ShutDown`](crate::ErrorKind::ShutDown): the store was shut down before the work
     ///   finished.
     ///
     /// # Cancel safety

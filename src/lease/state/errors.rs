@@ -15,7 +15,7 @@ pub(crate) fn not_held_error(phase: LeasePhase) -> Error {
         // The program ended the lease itself, so the work should stop and not be retried.
         LeasePhase::Released => Error::new(
             ErrorKind::ShutDown,
-            "the lock was released by a shutdown, or by a task that shares it",
+            "the store was shut down, or a task that shares the guard has released the lock",
         ),
         // Treat an overdue lease as expired, since another process may have the lock. `Held` and
         // `AtRisk` occur here only if a late renewal has just succeeded.

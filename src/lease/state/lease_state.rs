@@ -42,6 +42,7 @@
 //!   can't deadlock.
 
 use std::sync::{Arc, OnceLock};
+use std::thread::ThreadId;
 use std::time::{Duration, SystemTime};
 
 use proto::lease::{LeaseConfig, LossReason};
@@ -58,6 +59,7 @@ use crate::lease::state::occupancy::Occupancy;
 use crate::lease::state::overdue::Overdue;
 use crate::lease::state::phase::LeasePhase;
 use crate::lease::state::renewals::Renewals;
+use crate::lease::state::running_work::RunningWork;
 use crate::lease::state::status::LeaseStatus;
 use crate::lease::state::watched::Watched;
 use crate::lease::state::work_outcome::WorkOutcome;
@@ -109,6 +111,9 @@ struct LeaseInner {
     renewals: Renewals,
     hold_time: HoldTime,
     work_outcome: WorkOutcome,
+    running_work: RunningWork,
+    /// Whether a shutdown has told the work to stop. The lease may still be live.
+    is_told_to_stop: bool,
     allows_late_renewals: bool,
     /// Set while the phase is `Overdue`, and kept if the lease ends in that phase. Boxed because it
     /// is rarely set, and a process may hold thousands of leases.
@@ -130,6 +135,12 @@ impl LeaseInner {
     fn may_renew_late(&self) -> bool {
         let is_new_ticket = self.is_ticket && self.renewals.count() == 0;
         self.allows_late_renewals && !is_new_ticket
+    }
+
+    /// Returns the phase to report to the work. Unlike `phase`, this ends as soon as a shutdown
+    /// tells the work to stop.
+    fn phase_for_work(&self) -> &LeasePhase {
+        if self.is_told_to_stop { &LeasePhase::Released } else { &self.phase }
     }
 
     /// Returns to `Held` from `AtRisk` or `Overdue` after a renewal.
@@ -166,6 +177,8 @@ impl LeaseState {
             renewals: Renewals::new(now),
             hold_time: HoldTime::new(now),
             work_outcome: WorkOutcome::default(),
+            running_work: RunningWork::default(),
+            is_told_to_stop: false,
             allows_late_renewals: false,
             overdue: None,
             is_ticket: false,
@@ -322,6 +335,65 @@ impl LeaseState {
     }
 }
 
+// Running work, and how a shutdown stops it. See [`running_work`](super::running_work).
+impl LeaseState {
+    /// Changes the running work of this lease, and of its members, which are what a shutdown sees.
+    pub(super) fn update_running_work(&self, change: &dyn Fn(&mut RunningWork)) {
+        self.inner.modify(|inner| {
+            change(&mut inner.running_work);
+            if let Some(members) = self.members() {
+                for member in members.lock().live() {
+                    member.update_running_work(&|work| *work = inner.running_work);
+                }
+            }
+            // Only a shutdown waits for this change.
+            inner.is_told_to_stop || inner.phase.is_broken()
+        });
+    }
+
+    /// Called on the thread that receives the guard.
+    pub(crate) fn on_delivered(&self) {
+        self.update_running_work(&RunningWork::on_delivered);
+    }
+
+    /// Tells the work to stop, for a shutdown that `caller` requested. Returns whether the lease
+    /// must be left alone because work is still running under it.
+    ///
+    /// Work is counted before it checks its lease. So it's either seen here, or never starts.
+    pub(crate) fn tell_work_to_stop(&self, caller: ThreadId) -> bool {
+        self.refresh();
+        let mut is_running = false;
+        self.inner.modify(|inner| {
+            is_running = inner.running_work.outlasts_shutdown_by(caller);
+            // A lost lease keeps its reason, and an idle overdue one is about to be lost.
+            let tells = inner.phase.is_held() || (inner.phase.is_live() && is_running);
+            inner.is_told_to_stop |= tells;
+            tells
+        });
+        is_running && self.is_in_use()
+    }
+
+    /// Waits until the work that [`tell_work_to_stop`](Self::tell_work_to_stop) found has ended, or
+    /// has no entry left to rely on.
+    pub(crate) async fn work_ended(&self, caller: ThreadId) {
+        loop {
+            let seen = self.changes();
+            let is_running = self.inner.lock().running_work.outlasts_shutdown_by(caller);
+            if !is_running || !self.is_in_use() {
+                return;
+            }
+            self.changed_since(seen).await;
+        }
+    }
+
+    /// Whether shutdowns have told so many members to stop that this composite lease's work must
+    /// stop too.
+    fn is_stopped_by_members(members: &Members<Arc<Self>>) -> bool {
+        let open = members.live().iter().filter(|member| !member.inner.lock().is_told_to_stop);
+        open.count() < members.needed()
+    }
+}
+
 // Time-driven transitions.
 impl LeaseState {
     /// Updates the phase from the clocks, the ticket and the members, and wakes the watchers if
@@ -349,6 +421,10 @@ impl LeaseState {
                 Tally::Enough { valid_from, is_overdue } => {
                     has_too_few_held_members = is_overdue;
                     has_changed = self.sync_with_members(inner, valid_from, now);
+                    if !inner.is_told_to_stop && Self::is_stopped_by_members(&members.lock()) {
+                        inner.is_told_to_stop = true;
+                        has_changed = true;
+                    }
                 }
                 Tally::TooFew(phase) => {
                     // Copy the deciding member's phase instead of calling `lose`: the phase may be
@@ -642,7 +718,7 @@ impl LeaseState {
         let inner = self.inner.lock();
         // A released, taken-over or overdue lease may still have a deadline in the future, but the
         // caller must not work during that time.
-        if inner.phase.is_held() {
+        if inner.phase_for_work().is_held() {
             self.time_left(&inner, self.clock.now())
         } else {
             Duration::ZERO
@@ -658,27 +734,37 @@ impl LeaseState {
 
 // Queries.
 impl LeaseState {
-    /// Whether work may rely on the lease right now. Checks the clocks, and doesn't allocate.
+    /// Whether the lease excludes other holders right now. Checks the clocks.
     pub(crate) fn is_held(&self) -> bool {
-        // Programs call this in hot loops, so refresh and read under a single lock acquisition.
-        let now = self.clock.now();
-        let mut is_held = false;
-        self.inner.modify(|inner| {
-            let has_changed = self.advance(inner, now);
-            is_held = inner.phase.is_held();
-            has_changed
-        });
-        is_held
+        self.refresh_and_check(|inner| inner.phase.is_held())
     }
 
-    /// Checks the clocks, and returns the current phase.
+    /// Whether the lease is held, and no shutdown has told its work to stop. Checks the clocks, and
+    /// doesn't allocate.
+    pub(crate) fn allows_work(&self) -> bool {
+        self.refresh_and_check(|inner| inner.phase_for_work().is_held())
+    }
+
+    fn refresh_and_check(&self, condition: impl FnOnce(&LeaseInner) -> bool) -> bool {
+        // Programs call this in hot loops, so refresh and read under a single lock acquisition.
+        let now = self.clock.now();
+        let mut is_met = false;
+        self.inner.modify(|inner| {
+            let has_changed = self.advance(inner, now);
+            is_met = condition(inner);
+            has_changed
+        });
+        is_met
+    }
+
+    /// Checks the clocks, and returns the phase to report to the work.
     pub(super) fn phase(&self) -> LeasePhase {
         self.refresh();
-        self.inner.lock().phase.clone()
+        self.inner.lock().phase_for_work().clone()
     }
 
     /// Whether the lease was still live at the last [refresh](Self::refresh). To decide whether
-    /// work may continue, use [`is_held`](Self::is_held) instead.
+    /// work may continue, use [`allows_work`](Self::allows_work) instead.
     pub(crate) fn is_live(&self) -> bool {
         self.inner.lock().phase.is_live()
     }
@@ -765,7 +851,7 @@ impl LeaseState {
         let renewals = &ticket_inner.as_deref().unwrap_or(&inner).renewals;
 
         LeaseStatus {
-            phase: inner.phase.clone(),
+            phase: inner.phase_for_work().clone(),
             renewals: renewals.count(),
             boot_deadline: boot_deadline.since_origin(),
             wall_deadline: wall_deadline.into(),
@@ -1004,6 +1090,8 @@ impl LeaseState {
     pub(crate) fn add_member(&self, member: Arc<Self>) {
         if let Some(members) = self.members() {
             members.lock().add(member);
+            // The new member needs its copy.
+            self.update_running_work(&|_| {});
         }
         self.refresh();
     }

@@ -72,6 +72,10 @@ impl<M> Members<M> {
         self.live.push(member);
     }
 
+    pub(super) fn needed(&self) -> usize {
+        self.needed
+    }
+
     /// Returns the members that were live at the last check.
     pub(super) fn live(&self) -> &[M] {
         &self.live

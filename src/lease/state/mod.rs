@@ -25,6 +25,7 @@ mod occupancy;
 mod overdue;
 mod phase;
 mod renewals;
+mod running_work;
 mod status;
 #[cfg(test)]
 pub(super) mod testing;
@@ -36,5 +37,6 @@ pub(crate) use errors::{lost_or_ended, not_held_error};
 pub(crate) use lease_state::{BeginRelease, LeaseState};
 pub(crate) use occupancy::Occupancy;
 pub use phase::LeasePhase;
+pub(crate) use running_work::Blocking;
 pub use status::LeaseStatus;
 pub use watch::LeaseWatch;

@@ -45,7 +45,8 @@ pub enum LeasePhase {
     Overdue,
     /// The lease ended without being released.
     Lost(LossReason),
-    /// The lease was released, or its release is being written.
+    /// The lease was released, or its release is being written. After a shutdown, the release waits
+    /// for any work that is still running.
     Released,
 }
 

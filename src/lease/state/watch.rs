@@ -8,7 +8,7 @@
 //! ticket, and then *refresh* the lease, which updates its phase from the ticket and the clocks.
 
 use std::fmt;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -22,6 +22,7 @@ use proto::types::holder::HolderId;
 use crate::lease::state::errors::not_held_error;
 use crate::lease::state::lease_state::LeaseState;
 use crate::lease::state::phase::LeasePhase;
+use crate::lease::state::running_work::RunningWork;
 use crate::lease::state::status::LeaseStatus;
 
 /// Watches a lease for changes. See [`LockGuard::watch`](crate::LockGuard::watch).
@@ -32,6 +33,7 @@ use crate::lease::state::status::LeaseStatus;
 pub struct LeaseWatch {
     /// Never empty. A `lock_all` guard has one lease per lock.
     leases: Vec<WatchedLease>,
+    has_reported_end: bool,
 }
 
 impl LeaseWatch {
@@ -41,7 +43,10 @@ impl LeaseWatch {
         // Otherwise it would never report a deadline that has just passed.
         let seen = SeenChanges::current(state);
         state.refresh();
-        Self { leases: vec![WatchedLease { state: Arc::clone(state), seen }] }
+        Self {
+            leases: vec![WatchedLease { state: Arc::clone(state), seen }],
+            has_reported_end: false,
+        }
     }
 
     /// Combines `watches` into one watch that ends when any of them does. Used by `lock_all`, whose
@@ -49,7 +54,7 @@ impl LeaseWatch {
     ///
     /// `watches` must not be empty, or `status` and `changed` will panic.
     pub(crate) fn first_to_end(watches: impl Iterator<Item = Self>) -> Self {
-        Self { leases: watches.flat_map(|watch| watch.leases).collect() }
+        Self { leases: watches.flat_map(|watch| watch.leases).collect(), has_reported_end: false }
     }
 
     /// Returns the current status. Checks the clocks, but sends no request.
@@ -70,14 +75,15 @@ impl LeaseWatch {
     /// # Cancel safety
     /// Cancel safe: no change is missed.
     pub async fn changed(&mut self) -> LeaseStatus {
+        // Changes can continue after the end: in the other leases of `lock_all`, or in one that is
+        // renewed until its work has stopped. They must not make us report the end again.
+        if self.has_reported_end {
+            return pending().await;
+        }
         self.change_of_any_lease().await;
 
         let status = self.last_status();
-        // With several leases, the combined status ends when the first lease does. Changes to the
-        // others must not make us report that end again.
-        if !status.phase.is_live() {
-            self.on_end_reported();
-        }
+        self.has_reported_end = !status.phase.is_live();
         status
     }
 
@@ -85,23 +91,10 @@ impl LeaseWatch {
         select_all(self.leases.iter_mut().map(|lease| Box::pin(lease.changed()))).map(drop).boxed()
     }
 
-    /// Ensures that [`changed`](Self::changed) reports the end only once.
-    ///
-    /// Drops the leases that are still live, since their renewals would keep waking us. For the
-    /// ended ones, marks all outstanding changes as seen.
-    fn on_end_reported(&mut self) {
-        self.leases.retain(|lease| !lease.state.is_live());
-        debug_assert!(!self.leases.is_empty(), "a lease that has ended stays ended");
-
-        for lease in &mut self.leases {
-            lease.seen = SeenChanges::current(&lease.state);
-        }
-    }
-
     /// Returns `true` if all the watched leases are held right now, and `false` if any has ended or
     /// is overdue. Checks the clocks, but sends no request.
     pub fn is_held(&self) -> bool {
-        self.states().all(LeaseState::is_held)
+        self.states().all(LeaseState::allows_work)
     }
 
     /// Waits until the lease is lost, and returns the reason.
@@ -143,12 +136,17 @@ impl LeaseWatch {
     /// # Errors
     /// Same as [`LockGuard::run`](crate::LockGuard::run).
     pub(crate) async fn run<T>(self, work: impl Future<Output = T>) -> Result<T> {
-        // Poll the lease first, so that the clocks are checked before each poll of the work.
-        let output = tokio::select! {
-            biased;
-            phase = self.not_held() => return Err(not_held_error(phase)),
-            output = work => output,
-        };
+        let mut not_held = self.not_held();
+        let mut work = pin!(work);
+        let output = poll_fn(|context| {
+            let _step = WorkStep::begin(&self);
+            // Poll the lease first, so that the clocks are checked before each poll of the work.
+            if let Poll::Ready(phase) = not_held.poll_unpin(context) {
+                return Poll::Ready(Err(not_held_error(phase)));
+            }
+            work.as_mut().poll(context).map(Ok)
+        })
+        .await?;
 
         // Work that never yields may have run past the deadline.
         let phase = self.phase();
@@ -199,8 +197,7 @@ impl LeaseWatch {
         self.states().filter_map(LeaseState::wanted_since).min()
     }
 
-    /// Returns the states of the watched leases, without refreshing them. Once `changed` has
-    /// reported an end, only the leases that had ended remain.
+    /// Returns the states of the watched leases, without refreshing them.
     pub(crate) fn states(&self) -> impl Iterator<Item = &LeaseState> {
         self.leases.iter().map(|lease| &*lease.state)
     }
@@ -215,6 +212,43 @@ impl LeaseWatch {
     fn last_status(&self) -> LeaseStatus {
         let statuses = self.states().map(LeaseState::status);
         statuses.reduce(LeaseStatus::combine).expect("a watch has at least one lease")
+    }
+}
+
+/// Used by the language bindings, whose work doesn't go through `run`.
+#[doc(hidden)]
+impl LeaseWatch {
+    /// Reports that work is about to start. Check the lease *after* this call.
+    ///
+    /// Until [`end_work`](Self::end_work), a shutdown only tells the work to stop, and leaves the
+    /// lock held. Releasing or dropping the guard still releases it.
+    pub fn begin_work(&self) {
+        for state in self.states() {
+            state.update_running_work(&RunningWork::begin);
+        }
+    }
+
+    /// Undoes one call to [`begin_work`](Self::begin_work).
+    pub fn end_work(&self) {
+        for state in self.states() {
+            state.update_running_work(&RunningWork::end);
+        }
+    }
+}
+
+/// One poll of some work, which may block its thread for any length of time, or panic.
+struct WorkStep<'a>(&'a LeaseWatch);
+
+impl<'a> WorkStep<'a> {
+    fn begin(watch: &'a LeaseWatch) -> Self {
+        watch.begin_work();
+        Self(watch)
+    }
+}
+
+impl Drop for WorkStep<'_> {
+    fn drop(&mut self) {
+        self.0.end_work();
     }
 }
 
