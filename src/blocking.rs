@@ -4,6 +4,8 @@
 //! futures work on any executor, including one that just parks the thread until the future is
 //! woken.
 
+use crate::lease::state::Blocking;
+
 /// Blocks the current thread until one of the library's futures completes.
 ///
 /// Leases are still renewed in a program that only blocks, because requests and renewals run on the
@@ -27,6 +29,8 @@
 /// # }
 /// ```
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
+    // Keeps another thread's shutdown from releasing the guards that this call acquires.
+    let _blocking = Blocking::enter();
     // Unlike the tokio and `futures` executors, pollster doesn't panic on nested calls.
     pollster::block_on(future)
 }

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
+use std::thread::ThreadId;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -18,7 +19,7 @@ use tokio::sync::oneshot;
 use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard};
 use crate::lease::state::{BeginRelease, LeaseState};
 use crate::runtime::mutex::Mutex;
-use crate::runtime::tasks::Spawn;
+use crate::runtime::tasks::{Spawn, Tasks};
 
 /// The result of a shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -31,6 +32,8 @@ pub struct ShutdownReport {
     ///
     /// Doesn't include guards that were lost or dropped before the shutdown reached them.
     pub unconfirmed: usize,
+    /// The number of guards whose locks stay held until their work has stopped.
+    pub in_use: usize,
 }
 
 /// The guards in creation order, including some that may have ended.
@@ -115,6 +118,9 @@ impl GuardList {
     /// Concurrently releases all guards whose kind `is_chosen` accepts, and waits for the outcomes.
     /// `cause` is recorded in the history for each guard that hasn't already been marked.
     ///
+    /// `caller` is the thread that requested the shutdown. If a guard's work is still running, the
+    /// work is told to stop, and a task in `tasks` releases the guard afterwards.
+    ///
     /// # Cancel safety
     /// The releases continue if the future is dropped. `report` is accurate at every point, because
     /// a release counts as unconfirmed until the store confirms it.
@@ -122,6 +128,8 @@ impl GuardList {
         &self,
         cause: Explanation,
         is_chosen: impl Fn(Kind) -> bool,
+        caller: ThreadId,
+        tasks: &Tasks,
         report: &mut ShutdownReport,
     ) {
         // Invalidate every guard before sending any release, because the next holder may start as
@@ -138,6 +146,11 @@ impl GuardList {
             state.mark_by_default(cause.clone());
             // Get the explanation before ending the lease, which may make the work return early.
             let kind = ReleaseKind::after(state.explanation());
+            if state.tell_work_to_stop(caller) {
+                report.in_use += 1;
+                tasks.spawn(release_after_work(state, guard.backend, caller));
+                continue;
+            }
             let beginning = state.begin_release();
             ended.push((state, backend, kind, beginning));
         }
@@ -186,5 +199,18 @@ impl GuardList {
     /// lock to a waiter, and adding the new guard to the list would deadlock.
     fn copy(&self) -> Vec<ListedGuard> {
         self.guards.lock().clone()
+    }
+}
+
+/// Releases a lease in the background once its work has ended, unless the program has by then.
+async fn release_after_work(
+    state: Arc<LeaseState>,
+    backend: Weak<dyn LeaseBackend>,
+    caller: ThreadId,
+) {
+    state.work_ended(caller).await;
+    if let Some(backend) = backend.upgrade() {
+        // However many guards a lease has, only the first to be dropped releases it.
+        drop(LockGuard::new(state, backend));
     }
 }

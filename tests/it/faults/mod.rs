@@ -28,6 +28,7 @@ mod readers;
 mod renewal;
 mod restored_bucket;
 mod shutdown;
+mod shutdown_during_work;
 mod slow_links;
 mod takeover;
 mod ticket_holders;
