@@ -66,7 +66,7 @@ export class Election extends Lock {
     const checked = checkOptions(options, CALL_OPTIONS, "lead()");
 
     for (;;) {
-      const lease = await this.acquireLease(checked);
+      const lease = await this.acquireForWork(checked);
       let hasEndedAsLeader = false;
       try {
         const result = await lease.perform(async () => {

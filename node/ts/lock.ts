@@ -71,7 +71,7 @@ export class Lock {
    */
   async run<T>(work: (guard: Guard) => T | PromiseLike<T>, options?: CallOptions): Promise<T> {
     checkWork(work, "the work of run()");
-    const lease = await this.acquireLease(checkOptions(options, CALL_OPTIONS, "run()"));
+    const lease = await this.acquireForWork(checkOptions(options, CALL_OPTIONS, "run()"));
     const result = await lease.perform(() => this.runWork(lease, work));
     await lease.release();
     return result;
@@ -151,6 +151,17 @@ export class Lock {
     const limitMs = nativeTimeout(timeoutMs);
     const guard = await waitFor(target, () => native.acquire(limitMs), { signal, timeoutMs: limitMs });
     return new Lease(guard, this.name, target.stores, signal);
+  }
+
+  /**
+   * Acquires a lease that a shutdown won't release. The caller must release it when its work ends.
+   *
+   * @internal
+   */
+  protected async acquireForWork(options: CallOptions): Promise<Lease> {
+    const lease = await this.acquireLease(options);
+    lease.native.beginWork();
+    return lease;
   }
 
   /** @internal */

@@ -206,13 +206,15 @@ export class Store implements AsyncDisposable {
   }
 
   /**
-   * Shuts down the store, releasing all its locks as "interrupted" and aborting their signals.
+   * Shuts down the store, aborting the signals of its locks and releasing them as "interrupted".
+   *
+   * A lock whose work under `run` or `lead` is still running stays held until that work ends. This call doesn't wait
+   * for the work. A guard from `acquire` is released at once.
    *
    * Waiting calls and all later calls reject with the code "ShutDown". Running `once` work keeps its key, and its
    * success is still recorded.
    *
-   * This doesn't wait for your work, so let the work finish first. You don't need to call `shutdown` before your
-   * program exits.
+   * You don't need to call `shutdown` before your program exits.
    */
   async shutdown(): Promise<void> {
     await call(() => this.#native.shutdown());
