@@ -284,6 +284,12 @@ impl Guard {
         self.output.set(Some((Rc::clone(&store.inner), text)));
     }
 
+    /// Keeps a shutdown from releasing the locks. They stay held until the program ends the lease.
+    #[napi(catch_unwind)]
+    pub fn begin_work(&self) {
+        self.watch.begin_work();
+    }
+
     /// Makes thread exit count as a normal release. Called when the program has run to completion.
     #[napi(catch_unwind)]
     pub fn mark_finished(&self) {
@@ -293,8 +299,8 @@ impl Guard {
     /// Releases the locks. Fails with `Lost` if the lease had already ended.
     #[napi(catch_unwind)]
     pub fn release(&self) -> napi::Result<Call> {
-        // The library treats a shutdown as a release. We report it as a loss, because the program
-        // kept running without its lock.
+        // The library treats a shutdown as a release. We report it as a loss, because the work
+        // was told to stop and may be unfinished.
         let was_shut_down = self.watch.status().phase == LeasePhase::Released;
         let early_end = was_shut_down.then(|| self.not_held_error());
 

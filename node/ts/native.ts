@@ -59,6 +59,7 @@ export interface NativeGuard {
   markFailed(reason: string): void;
   markInterrupted(reason: string): void;
   keepOutput(store: NativeStore, text: string): void;
+  beginWork(): void;
   markFinished(): void;
   release(): NativeCall<void>;
   detach(): NativeCall<string>;
