@@ -78,6 +78,14 @@ class Caller:
         weak = self._weak_task or self._weak_greenlet
         return self._native_thread.has_ended if weak is None else weak() is None
 
+    def has_ended(self) -> bool:
+        """Return whether the task, or else the greenlet or thread, has finished."""
+        if self._weak_task is not None:
+            return self.is_finished_task()
+        if self._weak_greenlet is not None and getattr(self._weak_greenlet(), "dead", True):
+            return True
+        return self._native_thread.has_ended
+
     def adopt_current_task(self) -> None:
         """Make the running task count as this caller.
 

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from typing import Any, Awaitable, Coroutine, TypeVar
 
     from ._base_store import BaseStore
+    from ._caller import Caller
     from ._lease_options import Options
     from ._leaselock import Call, LeaseHandle
     from ._objects import Fence, Objects
@@ -37,7 +38,7 @@ class Guard(Leased):
     `is_held` or call `check` before each step of your work.
     """
 
-    __slots__ = ("_block_at", "_given_up_at", "_handle", "_spec")
+    __slots__ = ("_awaited_work", "_block_at", "_given_up_at", "_handle", "_is_left_to_shutdown", "_spec")
 
     def __init__(self, handle: GuardHandle, spec: LockSpec) -> None:
         super().__init__(handle.lease, spec.stores[0], spec.names)
@@ -47,6 +48,10 @@ class Guard(Leased):
         self._block_at: Place | None = None
         #: Where the user released or detached this guard. A block that ends anywhere else is unaware of the release.
         self._given_up_at: Place | None = None
+        #: The work that `run_async` is awaiting.
+        self._awaited_work: list[object] = []
+        #: Whether a shutdown releases this guard as soon as it has no awaited work.
+        self._is_left_to_shutdown = False
 
     @property
     def name(self) -> str:
@@ -265,7 +270,12 @@ class Guard(Leased):
         A cancelled upload can publish a partial file, so write under a new
         name.
         """
-        return await run_under(self, work, Cancellation(), may_outlive_release=True)
+        self._awaited_work.append(work)
+        try:
+            return await run_under(self, work, Cancellation(), may_outlive_release=True)
+        finally:
+            self._awaited_work.remove(work)
+            self._report_work()
 
     def fence(
         self,
@@ -405,6 +415,8 @@ class Guard(Leased):
 
         From now on, dropping the guard triggers a warning.
         """
+        self._is_left_to_shutdown = False
+        self._report_work()
         if is_in_block and self._block_at is None:
             self._block_at = place
         lease, name = self._lease, self._spec.name
@@ -419,6 +431,17 @@ class Guard(Leased):
 
         self._add_to_held(place, is_in_block, on_drop=warn)
 
+    def _report_work(self) -> None:
+        self._lease.is_working = bool(self._awaited_work) or not self._is_left_to_shutdown
+
+    def _note_shutdown(self, store: BaseStore, caller: Caller) -> None:
+        # Without a block, we can't see the work. Assume that it's running if the guard is another live caller's.
+        holder = self._holding_caller()
+        is_idle = not self._is_in_block and (holder.encloses(caller) or holder.has_ended())
+        if is_idle and store in self._spec.stores:
+            self._is_left_to_shutdown = True
+            self._report_work()
+
     def _enter_block(self) -> None:
         self._deliver_to(Place(), is_in_block=True)
 
@@ -429,6 +452,7 @@ class Guard(Leased):
     def _note_interpreter_exit(self, uncaught: object) -> None:
         self._note_exception(uncaught)
         self._handle.mark(False, "the process exited while it held the lock", by_default=True)
+        self._lease.is_working = False  # No work outlasts the process.
 
     def _exit_block(self, raised: bool) -> Call[bool]:
         if not raised and self._is_given_up_elsewhere():

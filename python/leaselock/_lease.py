@@ -100,7 +100,7 @@ class Leased:
         """Call `callback(reason)` in a new thread if the lease is lost.
 
         Use this, for example, to tell your work to stop. The callback also runs
-        if `Store.shutdown` releases the lock while you hold it. It doesn't run
+        if `Store.shutdown` is called while you hold the lock. It doesn't run
         after your own release, or when the interpreter exits.
 
         With `once` and `each`, work that this callback stops must raise an
@@ -231,6 +231,12 @@ class Leased:
     def _note_exception(self, exception: object) -> None:
         """Note for the history that the work raised `exception`, if not None."""
         raise NotImplementedError
+
+    def _note_shutdown(self, store: BaseStore, caller: Caller) -> None:
+        """Let `caller`'s shutdown of `store` release this lease, unless work is running under it.
+
+        For runs, this does nothing.
+        """
 
     def _note_interpreter_exit(self, uncaught: object) -> None:
         """Note for the history that the interpreter is exiting.

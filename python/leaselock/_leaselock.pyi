@@ -111,6 +111,8 @@ class LeaseHandle:
     is_given_up: bool
     #: Whether the lease is held and hasn't been given up.
     is_in_use: bool
+    #: Whether work may be running under the lease, in which case a shutdown doesn't release it. Can be set.
+    is_working: bool
     loss: str | None
     def not_held(self) -> Failure: ...
     def ended(self) -> Call[str | None]: ...

@@ -16,7 +16,7 @@ from ._guard import Guard, LockSpec
 from ._lease import callers_holding, holders_of, kept_while_waiting
 from ._leaselock import Failure, hold_during, quoted
 from ._public_names import created_by, keep_first_namespace, public
-from .errors import NotHeld
+from .errors import NotHeld, ShutDown
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -456,7 +456,7 @@ class Lock:
                 advice = (
                     "this lock object is held by another thread, task or generator, or by a with block in which an "
                     "attempt has failed. Let that holder release it, or call release() of the guard that acquire() "
-                    "returned. If both are gone, store.shutdown() releases all locks"
+                    "returned. If both are gone, store.shutdown() releases the lock"
                 )
             raise NotHeld(f"this thread or task has no acquire() of {quoted(self.name)} to undo: {advice}")
         self._guards.remove_unless_in_block(guard)
@@ -543,6 +543,9 @@ class Acquisition:
             return self._if_busy
         self._guard = Guard(checked(outcome), self._spec)
         self._guard._deliver_to(self._place, is_for_block)
+        # A shutdown may have released the lock before we reported its work.
+        if self._guard._lease.is_released:
+            raise ShutDown("the store was shut down")
         self._registry.add(self._guard, is_for_block)
         return self._guard
 

@@ -487,10 +487,14 @@ class Store(BaseStore):
         return wait_async(self._handle().diagnose())
 
     def shutdown(self) -> None:
-        """Release all locks that this process holds through this store.
+        """Tell the work under this store's locks to stop, and release the locks.
 
-        Also cancels all waits for locks. The store can't be used afterwards. A
-        `with lock:` block that's still running raises `Lost` when it exits.
+        Also cancels all waits for locks. The store can't be used afterwards.
+
+        This doesn't wait for running work. A lock stays held until its `with`
+        block ends, and the block then raises `Lost`. A lock that another running
+        thread or task got from `acquire` stays held until that caller releases
+        it. One that you got from `acquire` yourself is released at once.
 
         Work running under `once` isn't affected: it keeps its key, and its
         success is recorded when it returns.
@@ -557,6 +561,13 @@ class Store(BaseStore):
         return progress._handle.prune(self._handle(), prefix, age, "payloads" in words, "crashes" in words, dry_run)
 
     def _shutdown(self) -> Call[None]:
+        from ._caller import Caller
+        from ._lease import all_held
+
+        caller = Caller()
+        for leased in all_held():
+            leased._note_shutdown(self, caller)
+
         # A forked child that hasn't used the store holds no locks, so don't open the store just to shut it down.
         handle = self._handle_if_open()
         return _leaselock.StoreHandle.shutdown([] if handle is None else [handle])

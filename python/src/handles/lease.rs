@@ -9,11 +9,12 @@
 //! | --- | --- | --- |
 //! | no | held | the program holds the lock |
 //! | no | lost | the program hasn't released the guard yet, and doing so raises `Lost` |
-//! | no | released | *ended early*: a store shutdown released the lock |
+//! | no | released | *ended early*: a store shutdown told the work to stop |
 //! | yes | any | the program is done with the lease, or this process is a forked child |
 //!
 //! The library treats an early end as an ordinary release. We report it as `Lost`, because the
-//! program's `with` block kept running without the lock.
+//! program's `with` block may not have finished its work. While the lease *is working*, the lock
+//! stays held after such an end.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -52,12 +53,13 @@ pub(crate) struct LeaseHandle {
     /// the parent had released it.
     watch: Arc<ForkLocal<LeaseWatch>>,
     is_given_up: Arc<AtomicBool>,
+    is_working: Arc<AtomicBool>,
 }
 
 impl LeaseHandle {
     pub(super) fn new(description: String, watch: LeaseWatch) -> Self {
         let watch = Arc::new(ForkLocal::new("the lease", watch));
-        Self { description, watch, is_given_up: Arc::default() }
+        Self { description, watch, is_given_up: Arc::default(), is_working: Arc::default() }
     }
 
     /// Records that the program is about to end the lease itself, so that this isn't mistaken for
@@ -102,7 +104,7 @@ impl LeaseHandle {
     /// Whether the lease ended without being lost, regardless of whether the program asked for
     /// that.
     #[getter]
-    fn is_released(&self) -> bool {
+    pub(super) fn is_released(&self) -> bool {
         self.phase() == Some(LeasePhase::Released)
     }
 
@@ -115,6 +117,22 @@ impl LeaseHandle {
     #[getter]
     pub(super) fn is_in_use(&self) -> bool {
         !self.is_given_up() && self.is_held()
+    }
+
+    /// Whether work may be running under the lease, in which case a shutdown doesn't release it.
+    #[getter]
+    fn is_working(&self) -> bool {
+        self.is_working.load(Ordering::SeqCst)
+    }
+
+    #[setter]
+    fn set_is_working(&self, is_working: bool) {
+        let Ok(watch) = self.watch.get() else { return };
+        match (self.is_working.swap(is_working, Ordering::SeqCst), is_working) {
+            (false, true) => watch.begin_work(),
+            (true, false) => watch.end_work(),
+            _ => {}
+        }
     }
 
     /// Returns why the lease ended, if it was lost or ended early rather than at the program's
