@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from . import _threads
+from . import _dropped, _threads
 from ._arguments import to_json, to_text
 from ._asyncio import Cancellation, run_under
 from ._caller import Place
@@ -413,23 +413,29 @@ class Guard(Leased):
     def _deliver_to(self, place: Place, is_in_block: bool) -> None:
         """Record that the caller at `place` has the guard.
 
-        From now on, dropping the guard triggers a warning.
+        From now on, dropping the guard triggers a warning, and keeps the lock
+        held until that caller ends.
         """
         self._is_left_to_shutdown = False
         self._report_work()
         if is_in_block and self._block_at is None:
             self._block_at = place
-        lease, name = self._lease, self._spec.name
+        handle, spec = self._handle, self._spec
 
-        def warn() -> None:
-            # Don't warn about a block in a generator. The garbage collector calls this before it closes the generator,
-            # which then exits the block normally.
-            if lease.is_in_use and not (is_in_block and place.generator):
-                import warnings
+        def keep_lock() -> None:
+            # Ignore a block in a generator. The garbage collector calls this before it closes the generator, which then
+            # exits the block normally.
+            if (is_in_block and place.generator) or not _dropped.is_relied_on(handle.lease):
+                return
+            import warnings
 
-                warnings.warn(drop_warning(name), ResourceWarning, stacklevel=3)
+            # The substitute takes this guard's place in `HELD`, so that shutdowns and waiters still find the hold.
+            substitute = Guard(handle, spec)
+            substitute._add_to_held(place, is_in_block=False)
+            _dropped.keep(substitute, handle.lease, place.caller)
+            warnings.warn(drop_warning(spec.name), ResourceWarning, stacklevel=3)
 
-        self._add_to_held(place, is_in_block, on_drop=warn)
+        self._add_to_held(place, is_in_block, on_drop=keep_lock)
 
     def _report_work(self) -> None:
         self._lease.is_working = bool(self._awaited_work) or not self._is_left_to_shutdown

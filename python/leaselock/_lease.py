@@ -13,7 +13,7 @@ be plain Python, because no block relies on it yet when it starts.
 history of locks that are released at exit. Locks aren't re-entrant, so
 re-running a notebook cell that acquired a lock waits forever. The second
 run usually has a new `Lock` object, which is why the table is process-wide.
-It only contains weak references, so it never keeps a lock held.
+It only contains weak references, so we notice when a guard is dropped.
 
 The table has no mutex, because a fork or a cancellation could leave it
 locked. Instead, each change is a single dict operation, which the GIL makes

@@ -109,8 +109,8 @@ class Lock:
         """Acquire the lock and return a `Guard`, which is truthy.
 
         If the lock is busy, this waits unless you pass `blocking=False`. The
-        lock stays held until you call `release`, as long as you keep a
-        reference to this object or the guard.
+        lock stays held until you call `release`. If you drop both this object
+        and the guard, it stays held until the calling thread or task ends.
 
             if lock.acquire(blocking=False): ...  # False if the lock is busy
             with lock.acquire(timeout=5): ...     # or raises Timeout
@@ -544,7 +544,7 @@ class Acquisition:
         self._guard = Guard(checked(outcome), self._spec)
         self._guard._deliver_to(self._place, is_for_block)
         # A shutdown may have released the lock before we reported its work.
-        if self._guard._lease.is_released:
+        if not self._guard._needs_release():
             raise ShutDown("the store was shut down")
         self._registry.add(self._guard, is_for_block)
         return self._guard
@@ -585,7 +585,7 @@ class GuardRegistry:
     `with lock:`.
 
     Python programmers call `lock.acquire()`, discard the result, and call
-    `lock.release()` later. Dropping a guard releases its lock, so the `Lock`
+    `lock.release()` later. A dropped guard can't be released, so the `Lock`
     has to keep each guard alive and find the right one later. There can be
     several at once, because threads share the object, and read locks and
     semaphores have many holders.

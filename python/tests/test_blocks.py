@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -88,7 +89,9 @@ def test_work_is_told_if_its_lock_is_released_under_it(store, kind):
 @pytest.mark.parametrize("kind", [*LEASES, "run"])
 @pytest.mark.parametrize("end", ["block", "drop"])
 def test_own_release_is_no_loss(store, kind, end):
-    lease = LEASES.get(kind, lambda _: store.once("x").start())(store)
+    # A dropped guard is released only once its thread has ended.
+    with ThreadPoolExecutor(1) as thread:
+        lease = thread.submit(LEASES.get(kind, lambda _: store.once("x").start()), store).result()
     lost = lease.lost_async()
     if end == "block":
         with lease:

@@ -190,8 +190,11 @@ def test_cancelled_acquisition_does_not_hide_the_failure_before_it(store, monkey
 
 
 def test_dropped_lock_was_interrupted(store):
+    async def drop():
+        await store.lock("x").acquire_async()
+
     with pytest.warns(ResourceWarning):
-        store.lock("x").acquire()
+        asyncio.run(drop())
     assert next_holder_sees(store.lock("x"))[0] == "interrupted"
 
 

@@ -5,6 +5,7 @@ import contextlib
 import gc
 import threading
 import warnings
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -106,15 +107,40 @@ def test_each_thread_releases_its_own_permit(store):
     assert guards[False].release() is True
 
 
-def test_dropped_lock_is_released_with_a_warning(store, caplog):
-    lock = store.lock("x")
-    lock.acquire()
-    with pytest.warns(ResourceWarning, match='"x" is released'):
-        del lock
+def test_dropped_lock_stays_held_until_its_thread_ends(store, caplog):
+    with ThreadPoolExecutor(1) as thread:
+        with pytest.warns(ResourceWarning, match='"x"'):
+            assert thread.submit(lambda: bool(store.lock("x").acquire(blocking=False))).result()
+        with pytest.raises(leaselock.Timeout):
+            store.lock("x").acquire(timeout=0.5)
     eventually("the lock is free", lambda: is_free(store))
-    with pytest.warns(ResourceWarning, match='"x" is released'):
-        store.lock("x", timeout=PATIENCE).acquire()
-    eventually("the log shows it", lambda: '"x" is released' in caplog.text)
+    eventually("the log shows it", lambda: '"x"' in caplog.text)
+
+
+def test_dropped_lock_stays_held_until_its_task_ends(store):
+    async def work():
+        with pytest.warns(ResourceWarning):
+            await store.lock("x").acquire_async()
+        with pytest.raises(leaselock.Timeout):
+            await store.lock("x").acquire_async(timeout=0.5)
+
+    asyncio.run(work())
+    eventually("the lock is free", lambda: is_free(store))
+
+
+def test_guard_that_was_handed_on_outlasts_its_thread(store):
+    with ThreadPoolExecutor(1) as thread:
+        guard = thread.submit(lambda: store.lock("x").acquire()).result()
+    with pytest.raises(leaselock.Timeout):
+        store.lock("x").acquire(timeout=0.5)
+    assert guard.release() is True
+
+
+def test_shutdown_releases_the_callers_dropped_lock(store):
+    with pytest.warns(ResourceWarning):
+        store.lock("x").acquire()
+    store.shutdown()
+    assert is_free(store)
 
 
 def test_collected_generator_leaves_its_block_without_a_warning(store):
@@ -133,16 +159,16 @@ def test_collected_generator_leaves_its_block_without_a_warning(store):
 
 
 def test_warning_keeps_the_exception_that_drops_the_lock(store):
-    def fail():
-        lock = store.lock("x")
+    def fail(name):
+        lock = store.lock(name)
         lock.acquire()
         raise KeyError("own")
 
     with pytest.warns(ResourceWarning):
         with contextlib.suppress(KeyError):
-            fail()
+            fail("x")
     with pytest.raises(KeyError, match="own"):
-        fail()
+        fail("y")
     gc.collect()
 
 
