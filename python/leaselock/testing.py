@@ -62,7 +62,7 @@ class FakeStore:
         self._handle, own, other = checked(FakeHandle.build(skip_waits))
         self._store = Store((own.url, {}, None, False, None), own)
         self._other_process = Store((other.url, {}, None, False, None), other)
-        # Keep a reference to each guard, because dropping one releases its lock.
+        # Keep a reference to each guard, because a dropped one only lasts as long as its thread or task.
         self._busy: list[Guard] = []
 
     @property

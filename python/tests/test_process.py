@@ -555,7 +555,7 @@ def test_program_without_logging_gets_warnings_but_no_import_after_the_hook_of_a
     done = bare_python(code, "-X", f"lazy_imports={lazy_imports}")
     assert (done.returncode, done.stdout.split()) == (0, []), done
     for warning in [
-        '"dropped" is released',
+        '"dropped" can no longer be released',
         "it returned a function",
         "cannot be decoded",
         "item 2 failed",

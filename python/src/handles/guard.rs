@@ -179,15 +179,17 @@ impl GuardHandle {
 
         let release = async move {
             watch?;
-            if lease.has_ended_early() {
+            // Release even after a shutdown, which leaves the lock held for running work.
+            let has_ended_early = lease.has_ended_early();
+            let outcome = OptionFuture::from(pending.begin()).await.transpose();
+            if has_ended_early {
                 return Err(Failure::released(format!(
                     "{} has ended while it was in use, because of a store shutdown: finish the work \
                      before shutting down the store",
                     lease.description
                 )));
             }
-            let outcome = OptionFuture::from(pending.begin()).await.transpose()?;
-            Ok(outcome == Some(ReleaseOutcome::Released))
+            Ok(outcome? == Some(ReleaseOutcome::Released))
         };
         Call::new(release.map(move |result| if quietly { result.or(Ok(false)) } else { result }))
     }
@@ -218,7 +220,9 @@ impl Hold {
     }
 
     fn mark(&self, has_failed: bool, reason: &str, by_default: bool) {
-        if self.is_marked.swap(true, Ordering::Relaxed) && by_default {
+        // A shutdown has marked the hold, and is the cause of the exception that stopped the work.
+        let is_marked = self.is_marked.swap(true, Ordering::Relaxed) || self.lease.is_released();
+        if is_marked && by_default {
             return;
         }
         for guard in self.guard().iter().flat_map(|guard| guard.guards()) {
@@ -237,22 +241,23 @@ impl Hold {
 impl Drop for Hold {
     fn drop(&mut self) {
         if self.lease.is_in_use() {
-            // The program also gets a `ResourceWarning`, but Python ignores those by default.
-            tracing::warn!(target: "leaselock", "{}", drop_warning(&self.name));
             self.mark(false, "the program dropped the lock while it held it", true);
         }
         self.lease.give_up();
     }
 }
 
-/// Returns the warning for a program that wrote `store.lock(name).acquire()` and believes it still
-/// holds the lock.
+/// Logs that the program dropped a held guard, and returns the text for a `ResourceWarning`. Python
+/// ignores those by default, so they aren't enough.
 #[pyfunction]
 pub(crate) fn drop_warning(name: &str) -> String {
-    format!(
-        "{name:?} is released, because the program dropped it while it was held: keep the lock \
-         or the guard, or use a with block"
-    )
+    let text = format!(
+        "{name:?} can no longer be released, because the program dropped it while it was held. It \
+         stays held until the thread or task that acquired it has ended: use a with block, or \
+         call release()"
+    );
+    tracing::warn!(target: "leaselock", "{text}");
+    text
 }
 
 /// A release that the program has requested. Dropping this also starts the release.
