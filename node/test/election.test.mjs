@@ -148,3 +148,16 @@ test("a leader that only waits keeps its process alive, and lets it end afterwar
 
   assert.equal(stdout, "was told\nLost\n");
 });
+
+test("a leader whose work failed leaves the lock to others for a polling interval", async (t) => {
+  const election = fakeStore(t).store.election("cron");
+  await assert.rejects(
+    election.lead(() => Promise.reject(new RangeError())),
+    RangeError,
+  );
+
+  await election.lead(() => {});
+
+  const [failed, next] = (await election.inspect()).history;
+  assert.ok(next.from - failed.to >= 4900, `${next.from - failed.to} ms`);
+});

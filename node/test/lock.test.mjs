@@ -200,3 +200,14 @@ test("an abort ends the wait even if another listener stops the event", async ()
   await assert.rejects(waiting, RangeError);
   await guard.release();
 });
+
+test("a reader doesn't hide a writer's failure from the next writer", async () => {
+  const store = open("memory:///");
+  await assert.rejects(
+    store.writeLock("a").run(() => Promise.reject(new RangeError())),
+    RangeError,
+  );
+  await store.readLock("a").run(() => {});
+
+  assert.equal(await store.writeLock("a").run(({ previous }) => previous?.ended), "failed");
+});
