@@ -145,8 +145,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         caught_by: Simulation,
         edits: &[replace(
             "src/lease/state/lease_state.rs",
-            "is_held = «inner.phase.is_held()»",
-            "inner.phase.is_live()",
+            "|inner| «inner.phase_for_work().is_held()»)",
+            "inner.phase_for_work().is_live()",
         )],
     },
     Mutant {
@@ -235,6 +235,37 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "crates/proto/src/record/document.rs",
             "self.history.iter().rfind(|hold| hold.concerns_next_holder())",
             "self.history.iter().find(|hold| hold.concerns_next_holder())",
+        )],
+    },
+    Mutant {
+        name: "shutdown-releases-under-work",
+        mistake: "a shutdown releases a lock whose work is still running",
+        caught_by: Rust(
+            "it",
+            "faults::shutdown_during_work::blocking_work_keeps_its_lock_until_it_returns",
+        ),
+        edits: &[replace("src/lease/state/running_work.rs", "self.count > 0", "false")],
+    },
+    Mutant {
+        name: "reader-hides-failure",
+        mistake: "a reader hides a writer's failure from the next writer",
+        caught_by: Rust(
+            "it",
+            "primitives::previous_writer::failure_reaches_the_next_writer_and_no_later_one",
+        ),
+        edits: &[replace("crates/proto/src/record/history.rs", "!self.is_reader", "true")],
+    },
+    Mutant {
+        name: "failed-leader-leads-again",
+        mistake: "a leader whose term failed wins the next one ahead of the standbys",
+        caught_by: Rust(
+            "it",
+            "primitives::failing_leader::standby_wins_after_a_failed_term_even_if_the_leader_restarts",
+        ),
+        edits: &[replace(
+            "src/recipes/election/mod.rs",
+            "options.yields_after_failure = true",
+            "options.yields_after_failure = false",
         )],
     },
 ];

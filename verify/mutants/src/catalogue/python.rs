@@ -141,4 +141,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
         caught_by: Python("test_cancel.py", "test_grant_for_a_closed_loop_is_released"),
         edits: &[replace("python/leaselock/_calls.py", "lambda _: «call.cancel()»", "None")],
     },
+    Mutant {
+        name: "dropped-guard-releases-lock",
+        mistake: "a lock is released under its caller, because its guard was dropped",
+        caught_by: Python("test_release.py", "test_dropped_lock_stays_held_until_its_thread_ends"),
+        edits: &[replace("python/leaselock/_dropped.py", "KEPT[guard] = (lease, caller)", "pass")],
+    },
 ];
