@@ -356,25 +356,30 @@ impl LeaseState {
         self.update_running_work(&RunningWork::on_delivered);
     }
 
-    /// Tells the work to stop, for a shutdown that `caller` requested. Returns whether the lease
-    /// must be left alone because work is still running under it.
+    /// Like [`begin_release`](Self::begin_release), for a shutdown that `caller` requested. If work
+    /// is still running, only tells it to stop, and returns `None`.
     ///
     /// Work is counted before it checks its lease. So it's either seen here, or never starts.
-    pub(crate) fn tell_work_to_stop(&self, caller: ThreadId) -> bool {
+    pub(crate) fn begin_release_unless_working(&self, caller: ThreadId) -> Option<BeginRelease> {
         self.refresh();
-        let mut is_running = false;
-        self.inner.modify(|inner| {
+
+        let mut has_started = false;
+        let mut is_running = self.inner.lock().running_work.outlasts_shutdown_by(caller);
+        self.modify_if_live(|inner, now| {
+            // Decide and release under one lock, or work could start in between.
             is_running = inner.running_work.outlasts_shutdown_by(caller);
-            // A lost lease keeps its reason, and an idle overdue one is about to be lost.
-            let tells = inner.phase.is_held() || (inner.phase.is_live() && is_running);
-            inner.is_told_to_stop |= tells;
-            tells
+            if is_running {
+                inner.is_told_to_stop = true;
+            } else {
+                has_started = self.end_for_release(inner, now);
+            }
         });
-        is_running && self.is_in_use()
+
+        // A broken lease isn't live, but its entry still keeps other holders out (hazard H47).
+        if is_running && self.is_in_use() { None } else { Some(self.beginning(has_started)) }
     }
 
-    /// Waits until the work that [`tell_work_to_stop`](Self::tell_work_to_stop) found has ended, or
-    /// has no entry left to rely on.
+    /// Waits until the work that a shutdown told to stop has ended, or has no entry to rely on.
     pub(crate) async fn work_ended(&self, caller: ThreadId) {
         loop {
             let seen = self.changes();
@@ -957,21 +962,27 @@ impl LeaseState {
         self.refresh();
 
         let mut has_started = false;
-        self.modify_if_live(|inner, now| {
-            // Report an overdue lease as lost. No renewal has confirmed that it is still ours, and
-            // a successful release would tell the caller that the lock was held throughout.
-            if inner.phase == LeasePhase::Overdue {
-                let reason = inner.renewals.reason_for_expiry();
-                self.lose(inner, reason, now);
-                return;
-            }
+        self.modify_if_live(|inner, now| has_started = self.end_for_release(inner, now));
+        self.beginning(has_started)
+    }
 
-            inner.phase = LeasePhase::Released;
-            has_started = true;
-            metrics::histogram!("leaselock_hold_seconds").record(inner.hold_time.held_for(now));
-        });
+    /// Ends a live lease. Returns whether it counts as released, rather than lost.
+    fn end_for_release(&self, inner: &mut LeaseInner, now: ClockReading) -> bool {
+        // Report an overdue lease as lost. No renewal has confirmed that it is still ours, and a
+        // successful release would tell the caller that the lock was held throughout.
+        if inner.phase == LeasePhase::Overdue {
+            let reason = inner.renewals.reason_for_expiry();
+            self.lose(inner, reason, now);
+            return false;
+        }
 
-        // The lease has now ended one way or another, in this call or before it.
+        inner.phase = LeasePhase::Released;
+        metrics::histogram!("leaselock_hold_seconds").record(inner.hold_time.held_for(now));
+        true
+    }
+
+    /// Describes a lease that has ended. `has_started` is whether the caller has just released it.
+    fn beginning(&self, has_started: bool) -> BeginRelease {
         match self.loss() {
             Some(reason) => BeginRelease::Lost(reason),
             None if has_started => BeginRelease::Started,

@@ -334,7 +334,8 @@ async fn shutdown_releases_a_guard_that_is_dropped_meanwhile() {
         });
         is_elected.await.expect("is elected");
         let report = store.shutdown().await;
-        assert_eq!((report.released, report.unconfirmed), (1, 0));
+        // The lock is in use if the other thread is polling the work at that moment.
+        assert_eq!((report.released + report.in_use, report.unconfirmed), (1, 0));
         let error = leading.await.expect("no panic").expect_err("is shut down");
         assert_eq!(error.kind(), ErrorKind::ShutDown);
     }
