@@ -36,15 +36,10 @@ pub(super) fn pause_before_campaign(
         return pause.saturating_sub(now.since(entry.renewed_at));
     }
 
-    let Some(term) = record.previous().filter(|term| is_own(&term.owner)) else {
-        return Duration::ZERO;
-    };
-    let must_yield = match term.ended {
-        EndReason::Failed => true,
-        // The CLI stops its child just before `max_hold`, and releases the lock. Other
-        // interruptions, such as a deployment, come from outside and end the process.
-        EndReason::Interrupted => config.max_hold.is_some() && term.owner.pid == config.owner.pid,
-        _ => false,
-    };
-    if must_yield { polling_interval.saturating_sub(now.since(term.to)) } else { Duration::ZERO }
+    match record.previous() {
+        Some(term) if term.ended == EndReason::Failed && is_own(&term.owner) => {
+            polling_interval.saturating_sub(now.since(term.to))
+        }
+        _ => Duration::ZERO,
+    }
 }
