@@ -146,12 +146,11 @@ impl GuardList {
             state.mark_by_default(cause.clone());
             // Get the explanation before ending the lease, which may make the work return early.
             let kind = ReleaseKind::after(state.explanation());
-            if state.tell_work_to_stop(caller) {
+            let Some(beginning) = state.begin_release_unless_working(caller) else {
                 report.in_use += 1;
                 tasks.spawn(release_after_work(state, guard.backend, caller));
                 continue;
-            }
-            let beginning = state.begin_release();
+            };
             ended.push((state, backend, kind, beginning));
         }
 

@@ -36,7 +36,6 @@ pub(crate) struct GuardHandle {
 }
 
 struct Hold {
-    name: String,
     /// `None` after `detach`. Releasing leaves the guard in place, because the library remembers
     /// the outcome for a second release call.
     guard: Mutex<Option<Arc<AnyGuard>>>,
@@ -47,7 +46,7 @@ struct Hold {
 impl GuardHandle {
     /// Builds the output of an acquisition. Undoing it releases the lock as if it had never been
     /// held, so the next holder still learns how the last real hold ended.
-    pub(super) fn output(name: String, guard: AnyGuard) -> Output {
+    pub(super) fn output(name: &str, guard: AnyGuard) -> Output {
         let lease =
             LeaseHandle::new(format!("the lease of {name}"), on_either!(&guard, |it| it.watch()));
         let token_of = |guard: &LockGuard| (guard.name().to_owned(), guard.token().get());
@@ -56,7 +55,7 @@ impl GuardHandle {
         let previous = to_json(on_either!(&guard, |it| it.previous()));
 
         let guard = Mutex::new(Some(Arc::new(guard)));
-        let hold = Arc::new(Hold { name, guard, lease: lease.clone(), is_marked: false.into() });
+        let hold = Arc::new(Hold { guard, lease: lease.clone(), is_marked: false.into() });
         let shared = Arc::clone(&hold);
         let handle = Self { hold: ForkLocal::new("the guard", hold), lease, tokens, id, previous };
         Output::new(handle).undone_by(move || shared.release_unused())

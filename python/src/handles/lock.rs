@@ -101,14 +101,14 @@ impl LockHandle {
                     AnyGuard::Leadership(election.campaign_timeout(timeout).await?)
                 }
             };
-            Ok(GuardHandle::output(name, guard))
+            Ok(GuardHandle::output(&name, guard))
         }))
     }
 
     fn resume(&self, holder: &str) -> PyResult<Call> {
         let (name, holder) = (self.name.clone(), parse_holder(holder)?);
         Ok(Call::with_output(self.lock.run(async move |lock| {
-            Ok(GuardHandle::output(name, AnyGuard::Lock(lock.single().resume(holder).await?)))
+            Ok(GuardHandle::output(&name, AnyGuard::Lock(lock.single().resume(holder).await?)))
         })))
     }
 

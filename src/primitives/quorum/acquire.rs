@@ -43,7 +43,9 @@ pub(super) async fn acquire(context: QuorumContext, wait: Wait) -> Result<LockGu
         };
         let _ = reply.send(acquired.map(|guard| Undelivered(Some(guard))));
     });
-    result.await.map_err(|_| ended_early())??.0.take().ok_or_else(ended_early)
+    let guard = result.await.map_err(|_| ended_early())??.0.take().ok_or_else(ended_early)?;
+    guard.state.on_delivered();
+    Ok(guard)
 }
 
 /// A guard in transit to a caller that may be cancelled. Abandons the guard if dropped.

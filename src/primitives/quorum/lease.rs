@@ -67,7 +67,6 @@ pub(super) fn into_composite_guard(mut round: Round) -> Result<LockGuard, Vec<Lo
         clock,
     );
     let state = Arc::new(state.with_members(context.majority, members));
-    state.on_delivered();
 
     // Shutdowns don't wait for this task, because each store's shutdown releases its own member.
     let (sender, commands) = mpsc::unbounded_channel();

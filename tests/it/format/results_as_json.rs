@@ -46,7 +46,10 @@ async fn durations_are_milliseconds_and_times_are_text() {
     assert_eq!(broken["holder"]["owner"], former["owner"]);
     assert_eq!(broken["pending_ms"], 30_000);
 
-    assert_eq!(json!(memory().await.shutdown().await), json!({ "released": 0, "unconfirmed": 0 }));
+    assert_eq!(
+        json!(memory().await.shutdown().await),
+        json!({ "released": 0, "unconfirmed": 0, "in_use": 0 })
+    );
 }
 
 #[tokio::test]

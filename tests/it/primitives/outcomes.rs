@@ -265,8 +265,9 @@ async fn lost_lease_under_a_ticket_or_in_a_quorum_does_not_count_as_released() {
     assert!(!guards.iter().any(LockGuard::is_held));
     drop(guards);
 
-    let writer = clock.passing(table.writer().acquire()).await.expect("acquires");
-    assert_eq!(told(writer.previous()), "interrupted: the lease was lost");
+    let _writer = clock.passing(table.writer().acquire()).await.expect("acquires");
+    let mut info = clock.passing(table.writer().inspect()).await.expect("reads");
+    assert_eq!(told(info.history.pop()), "interrupted: the lease was lost");
     let next = clock.passing(quorum.lock("q").acquire()).await.expect("acquires");
     assert!(next.previous().expect("was held").ended.may_be_half_done());
 }
