@@ -181,6 +181,13 @@ fn holders_summary(info: &LockInfo) -> String {
             }
             None => format!("{name} has {}; waiting to try again", failed_attempts(info)),
         },
+        // An election's candidate waits for a while after its own failure.
+        (LockState::Free, _)
+            if info.waiters.is_empty()
+                && info.history.last().is_some_and(|it| it.ended == EndReason::Failed) =>
+        {
+            format!("the last holder of {name} failed")
+        }
         (LockState::Free | LockState::Absent, _) if info.waiters.is_empty() => slow_store(name),
         (LockState::Free | LockState::Absent, _) => format!("{name} is passing to its next holder"),
         (LockState::Done, _) => format!("{name} has succeeded"),

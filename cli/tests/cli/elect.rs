@@ -65,6 +65,17 @@ fn leader_runs_cmd_and_returns_its_exit_code() {
 }
 
 #[test]
+fn restarted_leader_leaves_the_lock_to_others_after_a_failure() {
+    let sandbox = Sandbox::new();
+    let started = boot();
+    assert_code(&elect(&sandbox, &[], "exit 7").output(), 7);
+
+    assert_code(&elect(&sandbox, &[], "true").output(), 0);
+
+    assert!(boot() - started >= Duration::from_secs(5), "waits for one polling interval");
+}
+
+#[test]
 fn run_sets_no_term() {
     let sandbox = Sandbox::new();
     let output = sandbox.output(&["run", "a", "--", "sh", "-c", "echo ${LEASELOCK_TERM-none}"]);
