@@ -67,7 +67,7 @@ async fn world_with_silent_holder(lifetime: Duration) -> (World<ManualClock>, Si
 async fn take_over(world: &World<ManualClock>) -> EndReason {
     let store = world.process().await;
     let guard = store.rwlock("x").writer().try_acquire().await.expect("has expired");
-    let ended = guard.previous().expect("was held").ended;
+    let ended = world.record("x").previous().expect("was held").ended.clone();
     guard.release().await.expect("releases");
     store.shutdown().await;
     ended
