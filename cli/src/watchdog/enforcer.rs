@@ -243,8 +243,8 @@ impl Enforcer {
         let now = Timestamp::now();
 
         // This applies even if the child has just ended, perhaps of its own copy of the signal.
-        if self.survivors == Survivors::Abandoned && signals::is_termination(signal) {
-            self.survivors = Survivors::ToBeAwaited;
+        if signals::is_termination(signal) {
+            self.on_asked_to_stop();
         }
 
         // Drop the signal: the child has been reaped, so its pid may have been reused.
@@ -288,6 +288,13 @@ impl Enforcer {
             // Everything else, such as SIGUSR1, or SIGHUP without a terminal, goes only to the
             // child. Most of these signals would kill a descendant that has no handler.
             _ => self.signal_child(signal),
+        }
+    }
+
+    /// Called when a signal from outside may end the child in the middle of a step.
+    fn on_asked_to_stop(&mut self) {
+        if self.survivors == Survivors::Abandoned {
+            self.survivors = Survivors::ToBeAwaited;
         }
     }
 
@@ -335,7 +342,7 @@ impl Enforcer {
         let now = Timestamp::now();
         self.reap_children(now);
 
-        // The witness normally stays until the tree is empty, because ^C can also cut background
+        // The witness normally outlives the child, because ^C can also cut background
         // work short. But a tree that isn't visible would never look empty with the witness in it.
         if self.child_exit.is_some() && !self.tree.is_visible() {
             self.dismiss_witness();
@@ -596,6 +603,7 @@ impl Enforcer {
         let Some(pid) = witness.pid() else { return };
         if let Some(signal) = witness.dismiss() {
             self.events.push(FromWatchdog::GroupSignalled(signal));
+            self.on_asked_to_stop();
         }
         self.tree.forget_unrelated_child(pid);
     }
@@ -679,6 +687,8 @@ impl Enforcer {
                 self.report_left_work();
             }
         }
+        // The child's outcome is settled, and SIGKILL would destroy what the witness has seen.
+        self.dismiss_witness();
         // Leftovers get SIGTERM and the grace period even with `--on-lost kill`, which applies only
         // when the lease ends.
         self.begin_ending(now, now.plus(self.policy.grace()));

@@ -88,6 +88,17 @@ fn job_that_answers_a_key_with_0_is_not_done() {
 }
 
 #[test]
+fn control_c_is_remembered_although_a_daemon_has_to_be_killed() {
+    let sandbox = Sandbox::new();
+    let daemon = "setsid sh -c 'trap \"\" TERM; echo > up; exec sleep 1000' >/dev/null 2>&1 &";
+    let script = format!("{daemon} until [ -e up ]; do sleep 0.1; done; {POLITE}");
+    let call = ["run", "--once", "--kill-grace=0s", "a", "--", "sh", "-c", &script];
+
+    assert_eq!(interrupt(&sandbox, at_terminal(&sandbox, &call), CONTROL_C), Some(122));
+    assert_interrupted(&sandbox, "a");
+}
+
+#[test]
 fn plain_job_that_answers_control_c_with_0_keeps_its_exit_code() {
     let sandbox = Sandbox::new();
     let run = at_terminal(&sandbox, &["run", "a", "--", "sh", "-c", POLITE]);
