@@ -118,6 +118,19 @@ fn job_may_declare_itself_done_despite_control_c() {
 }
 
 #[test]
+fn inner_job_that_declares_itself_done_lets_the_outer_script_go_on() {
+    let sandbox = Sandbox::new();
+    let script = format!(r#"touch "$LEASELOCK_DONE_FILE"; {POLITE}"#);
+    let outer = ["run", "--once", "a", "--", "sh", "-c", "\"$@\" && touch next-step", "sh"];
+    let inner = [LEASELOCK, "run", "--once", "b", "--", "sh", "-c", &script];
+
+    let run = at_terminal(&sandbox, &[&outer[..], &inner].concat());
+
+    assert_eq!(interrupt(&sandbox, run, CONTROL_C), Some(0));
+    assert!(sandbox.file("next-step").exists());
+}
+
+#[test]
 fn undisturbed_job_at_a_terminal_is_done() {
     let sandbox = Sandbox::new();
     let script = "pgrep -g $$ -x lease-witness > witness";
