@@ -145,6 +145,12 @@ enum Survivors {
     OutOfTime,
 }
 
+impl Survivors {
+    fn are_to_be_awaited(self) -> bool {
+        matches!(self, Self::ToBeAwaited | Self::Awaited)
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 struct ChildExit {
     status: ChildStatus,
@@ -362,7 +368,9 @@ impl Enforcer {
 
         // A paused tree isn't killed at its deadline, because a renewal may still arrive.
         if self.is_ending() && self.deadlines.kill.reached(now) {
-            self.tree.kill();
+            if !self.is_nested_run_waiting(now) {
+                self.tree.kill();
+            }
             // Keep the time of the first SIGKILL, or `is_stuck` would never become true.
             if self.phase == Phase::Ending {
                 self.phase = Phase::Killed { since: now };
@@ -468,6 +476,8 @@ impl Enforcer {
             if self.poll_awaits_survivors() {
                 return true;
             }
+            // We may have postponed SIGKILL until now, for a nested run.
+            self.tree.kill();
             // SIGKILL didn't work, and waiting could take forever, so report the exit and let the
             // lock be released. Warn the user, as these processes may overlap with the next holder.
             self.warn_with_names("cannot stop background processes");
@@ -489,11 +499,18 @@ impl Enforcer {
         false
     }
 
+    /// Whether a nested `leaselock` is keeping its lock for a process that can't be stopped.
+    /// SIGKILL would end only its renewals, so we postpone that for as long as our own lease lasts.
+    fn is_nested_run_waiting(&self, now: Timestamp) -> bool {
+        self.survivors.are_to_be_awaited()
+            && !self.lease_deadline.reached(now)
+            && self.tree.has_unstoppable_nested_work()
+    }
+
     /// Returns whether to keep the lock for processes that have survived SIGKILL. A break,
     /// `--max-hold` or a store outage ends this wait.
     fn poll_awaits_survivors(&mut self) -> bool {
-        let may_wait = matches!(self.survivors, Survivors::ToBeAwaited | Survivors::Awaited);
-        if !may_wait || !self.tree.poll_has_certain_work() {
+        if !self.survivors.are_to_be_awaited() || !self.tree.poll_has_certain_work() {
             return false;
         }
 

@@ -175,6 +175,14 @@ impl ProcessTree {
         self.walk(|process| if process.is_watchdog() { Descend::No } else { Descend::Yes })
     }
 
+    /// Whether a nested watchdog has work that we aren't allowed to signal.
+    pub(super) fn has_unstoppable_nested_work(&self) -> bool {
+        let own: BTreeSet<_> =
+            self.without_nested_runs().iter().map(|process| process.pid).collect();
+        let is_unstoppable = |pid| kill(Pid::from_raw(pid), None) == Err(Errno::EPERM);
+        self.work().iter().any(|process| !own.contains(&process.pid) && is_unstoppable(process.pid))
+    }
+
     /// Returns our own live children: the child, and any adopted orphans.
     pub(super) fn top_level(&self) -> Vec<ProcessInfo> {
         self.walk(|_| Descend::No)

@@ -275,6 +275,28 @@ fn lock_is_held_after_a_signal_until_an_unstoppable_step_ends() {
 
 #[test]
 #[ignore = "needs root"]
+fn inner_lock_is_held_until_an_unstoppable_step_ends() {
+    let sandbox = Sandbox::new();
+    fs::write(sandbox.file("inner.sh"), format!("{FOREIGN_STEP}; true")).unwrap();
+    let leaselock = env!("CARGO_BIN_EXE_leaselock");
+    let script = format!("'{leaselock}' -q run --ttl=12s b -- sh inner.sh 2>/dev/null; true");
+    let (run, step) = terminate_during_foreign_step(&sandbox, &[], &script);
+    wait_until("the outer wait", || waits_announced(&sandbox) > 0);
+
+    for _ in 0..2 {
+        let before = sandbox.record("b").text();
+        wait_until("an inner renewal", || sandbox.record("b").text() != before);
+    }
+    assert_eq!(sandbox.state("b"), "held");
+    assert!(lives(step));
+
+    fs::remove_file(sandbox.file("keep")).unwrap();
+    assert_code(&run.output(), 143);
+    assert_eq!([sandbox.state("a"), sandbox.state("b")], ["free", "free"]);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn break_ends_the_wait_for_an_unstoppable_step() {
     let sandbox = Sandbox::new();
     let script = format!("{FOREIGN_STEP}; true");
