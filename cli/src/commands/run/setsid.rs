@@ -4,21 +4,37 @@
 //! forks, and exits with 0 at once. The real job then looks like a daemon that a successful command
 //! left behind: we would stop it, and report a success.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 use crate::output::exit::{self, CliError};
 
+/// Programs that replace themselves with their command, which then leads the group in their place.
+const WRAPPERS: [&str; 9] =
+    ["chrt", "env", "ionice", "nice", "nohup", "prlimit", "setpriv", "stdbuf", "taskset"];
+
 /// Fails if `command` is a call of `setsid` that wouldn't wait for its program.
 pub(super) fn check_waits(command: &[OsString]) -> Result<(), CliError> {
-    let Some((program, arguments)) = command.split_first() else { return Ok(()) };
-    let is_setsid = Path::new(program).file_name().is_some_and(|name| name == "setsid");
-    if !is_setsid || has_wait_option(arguments) {
+    let wrapped = command.iter().take_while(|word| is_part_of_wrapper(word)).count();
+    let Some((program, arguments)) = command[wrapped..].split_first() else { return Ok(()) };
+    if !is_named(program, "setsid") || has_wait_option(arguments) {
         return Ok(());
     }
 
     let message = "`setsid` would exit with 0 at once, and leaselock would then stop its program";
     Err(CliError::new(exit::USAGE, message).hint("write `setsid --wait`, or leave out `setsid`"))
+}
+
+/// Whether `word` is a wrapper, or looks like one's option, number or variable.
+fn is_part_of_wrapper(word: &OsStr) -> bool {
+    let text = word.to_string_lossy();
+    WRAPPERS.iter().any(|wrapper| is_named(word, wrapper))
+        || text.starts_with(|first: char| first == '-' || first.is_ascii_digit())
+        || text.contains('=')
+}
+
+fn is_named(program: &OsStr, name: &str) -> bool {
+    Path::new(program).file_name().is_some_and(|file| file == name)
 }
 
 /// Reads `arguments` as `setsid` does. None of its options takes a value, and they end at `--` or
@@ -60,6 +76,8 @@ mod tests {
             "setsid -- -w",
             "setsid - -w",
             "setsid --waiting job",
+            "nohup setsid job",
+            "nice -n 10 /usr/bin/env -i A=1 setsid job",
         ] {
             assert!(!is_accepted(line), "{line}");
         }
@@ -67,7 +85,14 @@ mod tests {
 
     #[test]
     fn other_programs_are_accepted() {
-        for line in ["man setsid", "setsid/job", "my-setsid job"] {
+        for line in [
+            "man setsid",
+            "setsid/job",
+            "my-setsid job",
+            "nice man setsid",
+            "timeout 5 setsid job",
+            "env",
+        ] {
             assert!(is_accepted(line), "{line}");
         }
     }
