@@ -163,9 +163,11 @@ fn describe_state(after: Option<&LockInfo>) -> String {
 }
 
 /// Estimates when the last broken lease in `info` expires. It can no longer be renewed, so this may
-/// be hours less than its TTL.
+/// be hours less than its TTL. Returns `None` if that time seems to have passed, since the break
+/// then found no proof of it.
 fn time_until_free(info: &LockInfo) -> Option<Duration> {
-    info.holders.iter().filter(|holder| holder.broken).map(format::time_left).max()
+    let broken = info.holders.iter().filter(|holder| holder.broken);
+    broken.map(format::time_left).filter(|left| !left.is_zero()).max()
 }
 
 /// Describes what the break did. `holders_before` is 0 if the holders weren't counted.

@@ -46,7 +46,7 @@ impl FromSecret for object_store::azure::AzureCredential {
                 .map(Self::AccessKey)
                 .map_err(|_| "the account key is not in Base64".to_owned()),
             Secret::AzureSignature(query) => split_sas(&query).map(Self::SASToken).map_err(|_| {
-                "the shared access signature does not have the form sv=…&sig=…".to_owned()
+                "the shared access signature is not a query string with sv and sig".to_owned()
             }),
             Secret::AwsKeys { .. } => Err(for_another_cloud(
                 "a bearer token, an account key or a shared access signature",

@@ -64,7 +64,7 @@ const MISTAKES: &[Mistake] = &[
     Mistake {
         phrases: &["SAS key", "SAS query pair"],
         settings: &["azure_storage_sas_key"],
-        fault: "the shared access signature does not have the form sv=…&sig=…",
+        fault: "the shared access signature is not a query string with sv and sig",
         hint: "copy the whole signature again",
     },
     Mistake {
