@@ -50,7 +50,9 @@ def test_key_of_a_scheduled_run_names_its_period(store):
     def describe(guard):
         return [guard.name, guard.key]
 
-    assert store.once_per("billing", "18250d", timezone="UTC")(describe)() == ["billing", "billing@1576800000"]
+    run = store.once_per("billing", DECADE, timezone="UTC").start()
+    assert describe(run) == ["billing", f"billing@{run.period.start.timestamp():.0f}"]
+    run.abandon()
     assert store.once("pay/7")(describe)() == ["pay/7", "pay/7"]
 
 

@@ -2,13 +2,20 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
+use std::time::UNIX_EPOCH;
 
 use serde_json::Value;
 
 use crate::support::{Sandbox, assert_code, stdout};
 
-/// A schedule whose current period is the second since the epoch, from 2019-12-20 to 2069-12-07.
-const HALF_CENTURY: [&str; 4] = ["--once-per", "18250d", "--timezone", "UTC"];
+/// Ten years, so that no period ends during a test.
+const DECADE: [&str; 4] = ["--once-per", "3650d", "--timezone", "UTC"];
+
+/// Returns the key of the job `billing` in the current period. Periods count from the epoch.
+fn billing_key() -> String {
+    let length = 3650 * 24 * 3600;
+    format!("billing@{}", UNIX_EPOCH.elapsed().unwrap().as_secs() / length * length)
+}
 
 #[test]
 fn each_once_sets_its_own_key_and_a_plain_run_passes_it_on() {
@@ -20,10 +27,10 @@ fn each_once_sets_its_own_key_and_a_plain_run_passes_it_on() {
     "#;
     let job = ["billing", "--", "sh", "-ec", script, env!("CARGO_BIN_EXE_leaselock")];
 
-    let output = Sandbox::new().output(&[&["run"], &HALF_CENTURY[..], &job].concat());
+    let output = Sandbox::new().output(&[&["run"], &DECADE[..], &job].concat());
 
     assert_code(&output, 0);
-    assert_eq!(stdout(&output), "billing@1576800000\nbilling@1576800000\npay/7\nload/a.csv\n");
+    assert_eq!(stdout(&output), format!("{0}\n{0}\npay/7\nload/a.csv\n", billing_key()));
 }
 
 #[test]
@@ -34,13 +41,13 @@ fn plain_run_has_no_key() {
 #[test]
 fn hold_reports_the_same_key() {
     let sandbox = Sandbox::new();
-    let mut hold = sandbox.leaselock(&[&["hold"], &HALF_CENTURY[..], &["billing"]].concat());
+    let mut hold = sandbox.leaselock(&[&["hold"], &DECADE[..], &["billing"]].concat());
     let mut hold = hold.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
 
     let line = BufReader::new(hold.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
     hold.wait().unwrap();
 
-    assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["key"], "billing@1576800000");
+    assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["key"], billing_key());
 }
 
 #[test]
