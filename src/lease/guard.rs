@@ -212,7 +212,7 @@ impl LockGuard {
     /// renewals](crate::StoreBuilder::late_renewals) are enabled.
     ///
     /// If it returns `false` to the work of [`Once::run`](crate::once::Once::run), that work isn't
-    /// recorded as done.
+    /// recorded as done, unless the work acquired this lock itself.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]

@@ -12,21 +12,20 @@
 //! polled outside that scope, and is allowed to wait.
 //!
 //! The same stack tells whether it was the work of a `once` run, rather than some other task or
-//! thread, that learned from the guard that it has to stop.
+//! thread, that learned from a guard that it has to stop.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use proto::record::Kind;
 use proto::types::error::{Error, ErrorKind};
 use proto::types::token::FencingToken;
 
-use crate::lease::state::{LeaseState, LeaseWatch};
+use crate::lease::state::{LeaseState, LeaseWatch, not_held_error};
 use crate::storage::RecordStore;
 
 thread_local! {
@@ -49,8 +48,8 @@ pub struct Holding {
     /// Locks that another process holds on the caller's behalf.
     inherited: Vec<HeldLock>,
     is_work_of_once: bool,
-    /// Whether code in this scope has asked the guard, and learned that the lease isn't held.
-    was_told_to_stop: AtomicBool,
+    /// For the work of `once`: the first lease whose guard has told that work to stop.
+    stopped_by: OnceLock<Arc<LeaseState>>,
 }
 
 /// A lock or `once` key that another process holds on behalf of this one.
@@ -137,18 +136,19 @@ impl Holding {
     pub(crate) fn on_told_to_stop(state: &Arc<LeaseState>) {
         // Don't call `enclosing`, because `LockGuard::is_held` promises not to allocate.
         let _ = SCOPES.try_with(|scopes| {
-            for scope in scopes.borrow().iter() {
-                if scope.leases.iter().any(|lease| Arc::ptr_eq(lease, state)) {
-                    scope.was_told_to_stop.store(true, Ordering::Relaxed);
+            for scope in scopes.borrow().iter().filter(|scope| scope.is_work_of_once) {
+                // The run's own lease counts, and so does an older one, such as an election's. The
+                // work may have recovered from the loss of a lock that it acquired itself.
+                if scope.leases.iter().any(|own| state.serial <= own.serial) {
+                    scope.stopped_by.get_or_init(|| Arc::clone(state));
                 }
             }
         });
     }
 
-    /// Returns whether code in this scope has learned from a guard that one of the scope's leases
-    /// isn't held.
-    pub(crate) fn was_told_to_stop(&self) -> bool {
-        self.was_told_to_stop.load(Ordering::Relaxed)
+    /// If a guard has told the work in this scope to stop, returns the error that says why.
+    pub(crate) fn reason_to_stop(&self) -> Option<Error> {
+        Some(not_held_error(self.stopped_by.get()?.status().phase))
     }
 
     /// Creates a `Holding` from the leases of guards that the caller keeps until its work ends.

@@ -41,6 +41,7 @@
 //!   reverse. Tickets and members have no reference to the leases that depend on them, so this
 //!   can't deadlock.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::ThreadId;
 use std::time::{Duration, SystemTime};
@@ -67,6 +68,8 @@ use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading,
 use crate::runtime::mutex::Mutex;
 use crate::storage::RecordStore;
 
+static NEXT_SERIAL: AtomicU64 = AtomicU64::new(0);
+
 /// The state of one acquisition in this process.
 #[derive(Debug)]
 pub(crate) struct LeaseState {
@@ -75,6 +78,8 @@ pub(crate) struct LeaseState {
     /// The id of this acquisition.
     pub(crate) id: HolderId,
     pub(crate) token: FencingToken,
+    /// Orders this process's leases, in all stores, by when they began.
+    pub(crate) serial: u64,
     pub(crate) config: Arc<LeaseConfig>,
     /// Overrides the timings in `config` once a ticket has been extended to a longer TTL.
     extension: OnceLock<Arc<LeaseConfig>>,
@@ -190,6 +195,7 @@ impl LeaseState {
             id,
             token,
             config: Arc::clone(config),
+            serial: NEXT_SERIAL.fetch_add(1, Ordering::Relaxed),
             extension: OnceLock::new(),
             entry: id,
             previous: None,

@@ -42,7 +42,6 @@ use crate::lease::guard::LockGuard;
 use crate::lease::holding::{Holding, Nesting, waits_for_itself};
 use crate::lease::options::{LockOptions, check_retention};
 use crate::lease::setters::option_methods;
-use crate::lease::state::{LeasePhase, not_held_error};
 use crate::primitives::methods::flush_method;
 use crate::primitives::once::attempts::AttemptLimits;
 pub use crate::primitives::once::bytes::Bytes;
@@ -1113,12 +1112,12 @@ impl Run {
             async { returned = Some(holding.shared_scope(pin!(work(self.guard()))).await) };
         let lease_outcome = self.guard().run(working).await;
 
+        // Work that was told to stop may have returned early.
+        if let (Some(Ok(_)), Some(reason)) = (&returned, holding.reason_to_stop()) {
+            return Err(lease_outcome.err().unwrap_or(reason).into());
+        }
+
         match (returned, lease_outcome) {
-            // The work may have returned early. If its lease is held again, it was only overdue.
-            (Some(Ok(_)), lease_outcome) if holding.was_told_to_stop() => {
-                let ended = lease_outcome.err();
-                Err(ended.unwrap_or_else(|| not_held_error(LeasePhase::Overdue)).into())
-            }
             (Some(Ok(value)), _) => match self.finish(&value).await {
                 Ok(()) => Ok(Outcome::Ran(value)),
                 Err(error) if error.kind() == ErrorKind::ResultMissing => {

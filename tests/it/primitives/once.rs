@@ -650,6 +650,27 @@ async fn work_that_its_guard_told_to_stop_is_not_done() {
 }
 
 #[tokio::test]
+async fn only_a_guard_from_before_the_run_can_tell_its_work_to_stop() {
+    let world = new_world();
+    let store = world.process().await;
+    let lock = |name| store.lock(name).max_hold(Duration::from_secs(2));
+    let outlive = async |guard: &leaselock::LockGuard| {
+        world.clock.advance(Duration::from_secs(3));
+        assert!(!guard.is_held());
+        Ok::<_, Error>(())
+    };
+
+    let outer = lock("outer").acquire().await.expect("is free");
+    let stopped = store.once("stopped");
+    let running = stopped.run(async |_| outlive(&outer).await);
+    assert_eq!(world.clock.passing(running).await.expect_err("stopped").kind(), ErrorKind::Lost);
+
+    let recovered = store.once("recovered");
+    let running = recovered.run(async |_| outlive(&lock("inner").acquire().await?).await);
+    assert_eq!(world.clock.passing(running).await.expect("is done"), Outcome::Ran(()));
+}
+
+#[tokio::test]
 async fn item_that_its_guard_told_to_stop_is_not_done() {
     let world = new_world();
     let each = world.process().await.each("job");

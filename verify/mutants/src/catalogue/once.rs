@@ -19,7 +19,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "stopped-work-is-done",
         mistake: "work counts as done although its guard told it to stop",
         caught_by: Rust("it", "primitives::once::work_that_its_guard_told_to_stop_is_not_done"),
-        edits: &[replace("src/primitives/once/mod.rs", "holding.was_told_to_stop()", "false")],
+        edits: &[replace(
+            "src/primitives/once/mod.rs",
+            "holding.reason_to_stop()",
+            "None::<Error>",
+        )],
     },
     Mutant {
         name: "result-of-another-run",
