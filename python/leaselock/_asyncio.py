@@ -101,7 +101,7 @@ async def run_under(leased: Leased, work: Awaitable[T], cancellation: Cancellati
     import asyncio
 
     try:
-        leased.check()
+        leased._require_held()
         caller = Caller()
         # This future also completes, with None, if the user releases the lease.
         lost = asyncio.ensure_future(leased.lost_async())
@@ -126,7 +126,7 @@ async def run_under(leased: Leased, work: Awaitable[T], cancellation: Cancellati
         # Work that doesn't await can't be cancelled, so it can outlive the lease. Check the lease as soon as the work
         # ends: by the time our caller wakes up, the lease may have been released normally.
         if not (may_outlive_release and leased._is_given_up()):
-            leased.check()
+            leased._require_held()
         return result
 
     def cancel_if_lost(_: object) -> None:
@@ -158,7 +158,7 @@ async def run_under(leased: Leased, work: Awaitable[T], cancellation: Cancellati
     if not working.done():
         await cancel_and_wait(working, cancellation)
         try:
-            leased.check()
+            leased._require_held()
         except Lost as reason:
             raise reason from (None if working.cancelled() else working.exception())
     return working.result()

@@ -113,8 +113,7 @@ class Guard(Leased):
         exception escapes their `with` block. To avoid that, write under a new
         name, call `confirm`, and then publish the file.
         """
-        # Not `is_held`, which can still be true while a release is about to be sent.
-        if not self._lease.is_in_use:
+        if self._lease.is_given_up or not self.is_held:
             raise exception_for(self._lease.not_held())
 
     def mark_failed(self, reason: str) -> None:
@@ -302,7 +301,7 @@ class Guard(Leased):
         """
         from ._objects import Fence, destination_of_fence
 
-        self.check()
+        self._require_held()
         # Tokens from different locks aren't comparable, so never guess which lock the user means.
         if name is None and self._spec.kind != "lock_all":
             [name] = self.tokens
@@ -357,13 +356,18 @@ class Guard(Leased):
         token = f"{{{tokens}}}" if self._spec.kind == "lock_all" else self.token
         return f"<leaselock.Guard {quoted(self.name)} token {token}, {_describe_phase(self._lease)}>"
 
+    def _require_held(self) -> None:
+        # Not `is_held`, which can still be true while a release is about to be sent.
+        if not self._lease.is_in_use:
+            raise exception_for(self._lease.not_held())
+
     def _held_handle(self) -> GuardHandle:
-        self.check()
+        self._require_held()
         return self._handle
 
     def _single_handle(self, method: str) -> GuardHandle:
         """Return the handle, for a `method` that `lock_all` guards don't support."""
-        self.check()
+        self._require_held()
         if self._spec.kind == "lock_all":
             raise TypeError(f"{method}() needs the guard of one lock, not of several")
         return self._handle

@@ -22,12 +22,13 @@ atomic, and readers work on a copy.
 
 from __future__ import annotations
 
+import itertools
 import sys
 import weakref
 from contextvars import ContextVar
 
 from . import _leaselock, _threads
-from ._caller import Place
+from ._caller import Caller, Place
 from ._calls import exception_for, wait, wait_and_convert, wait_async
 from ._public_names import keep_first_namespace, public
 
@@ -36,7 +37,6 @@ if TYPE_CHECKING:
     from typing import Any, Callable, Coroutine, NoReturn, Self
 
     from ._base_store import BaseStore
-    from ._caller import Caller
     from ._leaselock import Call, LeaseHandle
 
 #: Tells a `_cut_short` method how far the interrupted `with` method got. A `Lock` stores its acquisition or guard here.
@@ -53,16 +53,20 @@ HELD: dict[int, dict[int, weakref.ref[Leased]]] = {}
 #: The runs whose work called the current code, as (`Once`, run, caller doing the work) tuples.
 ENCLOSING_RUNS: ContextVar[tuple[tuple[Any, Leased, Caller], ...]] = ContextVar("leaselock runs", default=())
 
+#: Numbers the guards and runs in the order in which they were acquired.
+SERIALS = itertools.count()
+
 
 @public
 class Leased:
     """Base class for guards and runs, which each hold a lease."""
 
-    __slots__ = ("__weakref__", "_is_in_block", "_lease", "_names", "_place", "_store")
+    __slots__ = ("__weakref__", "_is_in_block", "_lease", "_names", "_place", "_serial", "_store")
 
     def __init__(self, lease: LeaseHandle, store: BaseStore, names: list[str]) -> None:
         self._lease = lease
         self._store = store
+        self._serial = next(SERIALS)
         #: The lock names, or the run's key.
         self._names = names
         #: Where the lease was acquired, or where its latest `with` block began. `_add_to_held` sets this and
@@ -76,8 +80,18 @@ class Leased:
 
         This is computed from this host's clocks, without a request to the
         store. Once False, it never becomes True again.
+
+        The work of `once`, `once_per` or `each` isn't recorded as done if it
+        learns of a loss or a shutdown from `is_held`, `loss` or `check`. So ask
+        before a step, not after the last one. This applies to the work's own
+        guard, and to any that was acquired before the work began and that you
+        haven't released. Only a question on the work's thread counts, which
+        includes one from a signal handler that interrupts the work.
         """
-        return self._lease.is_held
+        is_held = self._lease.is_held
+        if not is_held:
+            self._note_told_to_stop()
+        return is_held
 
     @property
     def loss(self) -> str | None:
@@ -86,14 +100,17 @@ class Leased:
         None while the lease is held, and after you release it. As with
         `on_lost`, a shutdown counts as a loss.
         """
-        return self._lease.loss
+        loss = self._lease.loss
+        if loss is not None:
+            self._note_told_to_stop()
+        return loss
 
     def check(self) -> None:
         """Raise `Lost` unless the lease is still held.
 
         This sends no request, so you can call it before each step of your work.
         """
-        if not self._lease.is_held:
+        if not self.is_held:
             raise exception_for(self._lease.not_held())
 
     def on_lost(self, callback: Callable[[str], object]) -> None:
@@ -113,7 +130,7 @@ class Leased:
         """
         import inspect
 
-        Leased.check(self)  # Unlike `Guard.check`, this passes while a release is about to be sent.
+        Leased._require_held(self)  # Unlike a guard's override, this passes while a release is about to be sent.
         # Validate the callback now. Once the lease is lost, it would be too late.
         if not callable(callback):
             raise TypeError("expected a function")
@@ -159,7 +176,7 @@ class Leased:
             raise
 
     def _enter(self, progress: Progress, arguments: tuple[()]) -> Self:
-        self.check()  # A block must not begin without its lease.
+        self._require_held()  # A block must not begin without its lease.
         self._enter_block()
         return self
 
@@ -185,6 +202,20 @@ class Leased:
     def _exit_cut_short(self, progress: Progress, arguments: tuple[Any, ...]) -> None:
         self._note_exception(_exception_in(arguments))
         self._abandon()
+
+    def _require_held(self) -> None:
+        """Like `check`, but for the library's own use: it doesn't count as a question by the work."""
+        if not self._lease.is_held:
+            raise exception_for(self._lease.not_held())
+
+    def _note_told_to_stop(self) -> None:
+        """Called when the program asks about this lease and learns that it has ended."""
+        if self._lease.is_given_up:
+            return
+        for _, run, worker in ENCLOSING_RUNS.get():
+            # Work that acquired the lease itself may have a way to finish without it.
+            if self._serial < run._serial and worker.thread == Caller().thread:
+                run._note_stopped_by(self._lease)
 
     def _is_in_use(self) -> bool:
         """Return whether the lease is held and the user hasn't given it up."""
@@ -232,6 +263,10 @@ class Leased:
         """Note for the history that the work raised `exception`, if not None."""
         raise NotImplementedError
 
+    def _note_stopped_by(self, enclosing: LeaseHandle) -> None:
+        """Note that the guard or run with the `enclosing` lease told this run's work to stop. Only for runs."""
+        raise NotImplementedError
+
     def _note_shutdown(self, store: BaseStore, caller: Caller) -> None:
         """Let `caller`'s shutdown of `store` release this lease, unless work is running under it.
 
@@ -266,7 +301,7 @@ def all_held() -> list[Leased]:
 def holders_of(names: list[str]) -> list[Leased]:
     """Return the guards and runs that hold any of `names`, on any store."""
     wanted = set(names)
-    return [one for one in _alive_in(_shards_for(names)) if not wanted.isdisjoint(one._names) and one.is_held]
+    return [one for one in _alive_in(_shards_for(names)) if not wanted.isdisjoint(one._names) and one._lease.is_held]
 
 
 def holders_below(prefix: str) -> list[Leased]:

@@ -96,7 +96,7 @@ class Lock:
         whether anyone holds the lock, use `locked`.
         """
         guard = self._guards.guard_of_caller()
-        return guard is not None and guard._is_in_use()
+        return guard is not None and not guard._is_given_up() and guard.is_held
 
     if TYPE_CHECKING:
 

@@ -6,7 +6,7 @@ Given a `Run`, this module calls the user's function, following three rules:
 - If the work returns, record it as done, even if the caller is cancelled at that moment. Otherwise the next caller
   would repeat it, and might charge a card twice. The one gap is the few microseconds in which we check that the work
   has really finished: a Ctrl-C there counts as interrupting the work.
-- If the work raises, was told by its guard to stop, or may not have finished, don't record it as done, and raise an
+- If the work raises, was told by a guard to stop, or may not have finished, don't record it as done, and raise an
   exception to the caller. End the run immediately, so the next caller doesn't have to wait for the lease to expire.
 - Count an attempt only if the work was actually called. That's why we prepare the call first, and then pass it to
   `Run._attempt`.
@@ -176,7 +176,7 @@ class Once:
         future, a running process, a generator or an uncalled function, raises
         `TypeError` and doesn't count as done. With the `encode` option, a
         generator or other lazy iterator is instead consumed as part of the
-        work. Nor is work done if `Run.is_held` or `Run.check` told it to stop,
+        work. Nor is work done if a guard told it to stop (see `Guard.is_held`),
         or if it calls `sys.exit`, whose code 0 then becomes 1.
 
         Execution is at-least-once, as long as a caller retries: if this process
@@ -204,7 +204,7 @@ class Once:
         - `Timeout`: another process is still running the work after `timeout`
           seconds, or when the period ends.
         - `GaveUp`: the key has had `max_attempts` unsuccessful attempts.
-        - `Lost`: the lease was lost, and either the work was told to stop or
+        - `Lost`: a guard told the work to stop, or the lease was lost and
           another run has taken over.
         - `Unconfirmed`: the work is done, but the store didn't confirm the
           success within `record_timeout`. Repeat the call with this key on the

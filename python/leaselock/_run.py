@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from ._base_store import BaseStore
     from ._lease import Progress
     from ._lease_options import Options
-    from ._leaselock import Call, Failure
+    from ._leaselock import Call, Failure, LeaseHandle
     from ._objects import Fence, Objects
 
     T = TypeVar("T")
@@ -83,7 +83,16 @@ class Run(Leased):
     calling `finish`, `fail` or `abandon` raises `RuntimeError`.
     """
 
-    __slots__ = ("_exit_is_failure", "_handle", "_options", "_output", "_stored", "_was_told_to_stop", "_worker")
+    __slots__ = (
+        "_exit_is_failure",
+        "_handle",
+        "_options",
+        "_output",
+        "_stopped_by",
+        "_stored",
+        "_was_told_to_stop",
+        "_worker",
+    )
 
     def __init__(
         self, handle: RunHandle, store: BaseStore, options: Options, exit_is_failure: ExitIsFailure | None = None
@@ -97,29 +106,11 @@ class Run(Leased):
         self._stored: str | None = None
         #: The thread or greenlet on which `_attempt` called the work.
         self._worker: object = None
+        #: Whether this run told its work to stop.
         self._was_told_to_stop = False
+        #: The lease of an enclosing guard or run that told the work to stop.
+        self._stopped_by: LeaseHandle | None = None
         self._exit_is_failure = exit_is_failure or ExitIsFailure(f"the work of {quoted(handle.name)}")
-
-    @property
-    def is_held(self) -> bool:
-        """Whether the lease is still held, as for `Guard.is_held`.
-
-        If the work of `Once.run` or `Each.run` gets False on its own thread, it
-        isn't recorded as done. So ask before a step, not after the last one.
-        """
-        is_held = self._lease.is_held
-        # A callback or a monitoring thread can ask at any time, even while a payment is completing.
-        if not is_held and Caller().thread == self._worker:
-            self._was_told_to_stop = True
-        return is_held
-
-    def check(self) -> None:
-        """Raise `Lost` unless `is_held` is true.
-
-        This sends no request, so you can call it before each step of your work.
-        """
-        if not self.is_held:
-            raise exception_for(self._lease.not_held())
 
     @property
     def period(self) -> Period | None:
@@ -190,7 +181,7 @@ class Run(Leased):
         """
         from ._objects import Fence, destination_of_fence
 
-        Leased.check(self)  # Unlike `Run.check`, this isn't a question by the work.
+        self._require_held()
         return Fence(self._handle.fence(destination_of_fence(self._store, objects, headers, metadata)))
 
     def finish(self, result: Any) -> None:
@@ -256,8 +247,25 @@ class Run(Leased):
         """Return a context manager for work whose `SystemExit` doesn't pass through a `with run:` block."""
         return self._exit_is_failure
 
+    def _note_told_to_stop(self) -> None:
+        super()._note_told_to_stop()
+        # A callback or a monitoring thread can ask at any time, even while a payment is completing.
+        if Caller().thread == self._worker:
+            self._was_told_to_stop = True
+
+    def _note_stopped_by(self, enclosing: LeaseHandle) -> None:
+        self._stopped_by = enclosing
+
+    def _is_stopped_by_enclosing_guard(self) -> bool:
+        return self._stopped_by is not None
+
+    def _has_begun(self) -> bool:
+        return self._handle.has_begun
+
     def _refuse_stopped_work(self) -> None:
         """Raise `Lost` if the work was told to stop, because it may have returned early."""
+        if self._stopped_by is not None:
+            raise exception_for(self._stopped_by.not_held())
         if self._was_told_to_stop:
             raise exception_for(self._lease.not_held())
 

@@ -462,11 +462,17 @@ def test_break_stops_only_a_run_and_forget_erases_only_a_result(store):
     assert once.run(lambda: 2) == 2
 
 
+def wait_for_loss(guard):
+    """Wait on another thread, because a question by the work itself would tell the work to stop."""
+    with ThreadPoolExecutor(1) as monitor:
+        monitor.submit(eventually, "the run hears of the loss", lambda: guard.loss).result()
+
+
 def test_work_that_returns_after_a_break_is_done(store):
     @store.once("x", ttl=SHORT_TTL)
     def pay(guard):
         store.once("x").break_lease(expect=guard.token)
-        eventually("the run hears of it", lambda: guard.loss)
+        wait_for_loss(guard)
         return "receipt"
 
     assert pay() == store.once("x").run(never) == "receipt"
@@ -477,7 +483,7 @@ def test_work_that_outlives_its_lease_is_done_unless_another_run_came_first(stor
     # correctly, never run the work.
     @store.once("x", max_hold=4)
     def pay(guard):
-        eventually("the lease has ended", lambda: guard.loss)
+        wait_for_loss(guard)
         return "receipt"
 
     assert pay() == store.once("x", timeout=0).run(never) == "receipt"

@@ -2,11 +2,12 @@
 
 import asyncio
 import contextlib
+import contextvars
 import functools
 import subprocess
 import sys
 import threading
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
@@ -52,13 +53,16 @@ def passes_check(guard):
     return False
 
 
+QUESTIONS = {"is_held": lambda guard: guard.is_held, "check": passes_check, "loss": lambda guard: guard.loss is None}
+
+
 @pytest.mark.parametrize("form", FORMS)
-@pytest.mark.parametrize("may_go_on", [lambda guard: guard.is_held, passes_check], ids=["is_held", "check"])
-def test_work_that_its_guard_told_to_stop_is_not_done(fake, form, may_go_on):
+@pytest.mark.parametrize("question", QUESTIONS)
+def test_work_that_its_guard_told_to_stop_is_not_done(fake, form, question):
     steps = []
 
     def work(guard):
-        while len(steps) < 10 and may_go_on(guard):
+        while len(steps) < 10 and QUESTIONS[question](guard):
             steps.append(1)
             if len(steps) == 4:
                 fake.lose_lease("job/a")
@@ -84,6 +88,121 @@ def test_question_by_a_listener_or_the_library_does_not_repeat_a_payment(fake, f
 
     FORMS[form](fake.store, pay)
     assert answers == [False] and is_done(fake.store)
+
+
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("question", QUESTIONS)
+@pytest.mark.parametrize("reason", ["broken", "released"])
+def test_work_that_an_enclosing_guard_told_to_stop_is_not_done(fake, form, question, reason):
+    def work(guard):
+        if reason == "broken":
+            fake.lose_lease("outer")
+        else:
+            fake.store.shutdown()
+        assert not QUESTIONS[question](outer)
+
+    with pytest.raises(leaselock.Lost) as raised, fake.store.election("outer") as outer:
+        FORMS[form](fake.store, work)
+    assert raised.value.reason == reason and not raised.value.has_result
+    assert not is_done(fake.other_process)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("concurrency", [1, 2])
+@pytest.mark.parametrize("ask", [lambda guard: guard.is_held, leaselock.Guard.check], ids=["returns", "raises"])
+def test_batch_ends_when_an_enclosing_guard_tells_its_work_to_stop(fake, is_async, concurrency, ask):
+    leader, batch, started = fake.store.election("e").acquire(), fake.store.each("job"), []
+    fake.lose_lease("e")
+
+    def work(item):
+        started.append(item)
+        ask(leader)
+
+    async def work_async(item):
+        work(item)
+
+    with pytest.raises(leaselock.Lost):
+        if is_async:
+            asyncio.run(batch.run_async(range(9), work_async, concurrency=concurrency))
+        else:
+            batch.run(range(9), work, concurrency=concurrency)
+    assert 1 <= len(started) <= concurrency
+    assert fake.other_process.each("job").run(range(9), int)["ran_here"] == 9
+
+
+def test_work_that_an_enclosing_lock_object_told_to_stop_is_not_done(fake):
+    lock = fake.store.lock("outer")
+    with pytest.raises(leaselock.Lost), lock:
+        fake.lose_lease("outer")
+        fake.store.once("job/a").run(lambda: lock.is_held)
+    assert not is_done(fake.store)
+
+
+def test_work_that_an_enclosing_run_told_to_stop_is_not_done(fake):
+    def outer_work(guard):
+        fake.lose_lease("outer")
+        fake.store.once("job/a").run(lambda: guard.is_held)
+
+    with pytest.raises(leaselock.Lost):
+        fake.store.once("outer")(outer_work)()
+    assert not is_done(fake.store)
+
+
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("question", QUESTIONS)
+def test_other_questions_about_other_guards_do_not_repeat_a_payment(fake, form, question):
+    may_go_on = QUESTIONS[question]
+    released, outer = fake.store.lock("released").acquire(), fake.store.lock("outer").acquire()
+    fake.lose_lease("released")
+    with pytest.raises(leaselock.Lost):
+        released.release()
+
+    def pay(guard):
+        inner = fake.store.lock("inner").acquire()
+        fake.lose_lease("inner")
+        fake.lose_lease("outer")
+        assert not may_go_on(released) and not may_go_on(inner)
+        with ThreadPoolExecutor(1) as monitor:
+            assert not monitor.submit(contextvars.copy_context().run, may_go_on, outer).result()
+
+        # The library reads the enclosing guard in each of these calls.
+        fake.store.lock("outer").acquire().release()
+        for use in [outer.fence, outer.renew, lambda: outer.on_lost(print), outer.__enter__]:
+            with pytest.raises(leaselock.Lost):
+                use()
+
+    FORMS[form](fake.store, pay)
+    assert is_done(fake.store)
+
+
+@pytest.mark.parametrize("question", QUESTIONS)
+def test_shutdown_does_not_tell_work_to_stop_through_its_own_guard(fake, question):
+    def pay(guard):
+        fake.store.shutdown()
+        assert QUESTIONS[question](guard)
+
+    FORMS["once"](fake.store, pay)
+    assert is_done(fake.other_process)
+
+
+def test_question_by_a_task_outside_the_work_does_not_repeat_a_payment(fake):
+    async def main():
+        outer, has_begun, has_asked = await fake.store.lock("outer").acquire_async(), asyncio.Event(), asyncio.Event()
+
+        async def monitor():
+            await has_begun.wait()
+            fake.lose_lease("outer")
+            assert not outer.is_held
+            has_asked.set()
+
+        async def pay():
+            has_begun.set()
+            await has_asked.wait()
+
+        await asyncio.gather(monitor(), fake.store.once("job/a").run_async(pay))
+
+    asyncio.run(main())
+    assert is_done(fake.store)
 
 
 @pytest.mark.parametrize("form", FORMS)
