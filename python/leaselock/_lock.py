@@ -115,6 +115,10 @@ class Lock:
             if lock.acquire(blocking=False): ...  # False if the lock is busy
             with lock.acquire(timeout=5): ...     # or raises Timeout
 
+        A guard that's acquired on a pool's thread, as with `asyncio.to_thread`,
+        and then dropped stays held for as long as that thread lives. In
+        asyncio, use `acquire_async` instead.
+
         Ctrl-C interrupts the wait within about 50 ms, without leaving the lock
         held. The same applies if a framework such as Temporal cancels your
         thread by raising an exception in it.

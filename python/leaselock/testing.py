@@ -155,7 +155,7 @@ class FakeStore:
         wait(self._handle.advance(to_seconds(seconds)))
 
     def close(self) -> None:
-        """Release all locks and end all waits. The store is unusable afterwards."""
+        """End any outage, and call `Store.shutdown` on both stores."""
         self.end_outage()
         self.store.shutdown()
         self.other_process.shutdown()
