@@ -49,6 +49,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[replace("python/leaselock/_run.py", "Caller().thread == self._worker", "True")],
     },
     Mutant {
+        name: "work-stopped-from-outside-is-done",
+        mistake: "work counts as done although an enclosing guard told it to stop",
+        caught_by: Python(
+            "test_unfinished.py",
+            "test_work_that_an_enclosing_guard_told_to_stop_is_not_done",
+        ),
+        edits: &[replace("python/leaselock/_run.py", "self._stopped_by = «enclosing»", "None")],
+    },
+    Mutant {
         name: "exit-zero-is-failure",
         mistake: "work that sys.exit(0) has cut short is recorded as failed",
         caught_by: Python("test_outcomes.py", "test_request_to_stop_is_no_failure"),
