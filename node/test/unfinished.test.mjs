@@ -155,6 +155,7 @@ for (const [name, form] of Object.entries(forms)) {
   const programs = [
     ["() => process.exit(0)", 1],
     ["() => process.exit()", 1],
+    ["() => void setImmediate(() => process.exit(0))", 1],
     ["() => new Promise(() => {})", 1],
     ["() => process.exit(3)", 3],
     ["() => {}", 0],

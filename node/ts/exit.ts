@@ -1,7 +1,7 @@
 // Keeps the process from reporting success if it exits in the middle of run-once work.
 //
-// That happens if the work calls `process.exit(0)`, or awaits something that can never happen. Nothing is recorded, so
-// with exit code 0, a job would run again on every host and no one would notice.
+// That happens if the program calls `process.exit(0)` before the success is recorded, or if the work awaits something
+// that can never happen. With exit code 0, a job would run again on every host and no one would notice.
 
 import { writeSync } from "node:fs";
 
@@ -28,7 +28,7 @@ function onExit(code: number): void {
   process.exitCode = 1;
 
   const [first] = unfinished;
-  const hint = "the work must return on success, so don't call process.exit() in it, and settle its promise";
+  const hint = "let the work return or throw, and await run() before you call process.exit()";
   try {
     // Asynchronous output would be lost.
     writeSync(2, `leaselock: the process exited before ${first?.subject} was complete (hint: ${hint})\n`);

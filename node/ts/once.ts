@@ -92,7 +92,8 @@ export interface Once {
    *
    * If the lease is lost or the call is aborted, `run.signal` tells the work to stop, and the call waits for it to do
    * so. Work that `check()` or `isHeld` told to stop isn't done. Use one of them to stop early, and not
-   * `signal.aborted`, which HTTP clients read too. If the process exits with 0 during the work, its code becomes 1.
+   * `signal.aborted`, which HTTP clients read too. If the process exits with 0 before the success is recorded, its code
+   * becomes 1.
    *
    * The result must be plain data, unless you pass `encode` and `decode`. Either way, the stored JSON can be at most
    * 64 KiB. Properties that are `undefined` are omitted, and any other `undefined` is stored as null. Without `encode`,
@@ -240,8 +241,12 @@ export class AnyOnce implements CodedOnce<unknown> {
     if (typeof started === "string") return await this.#fromRecord(started);
 
     const current = new Attempt(started, this.#store, signal, this.#isScheduled);
-    const subject = `the work of ${JSON.stringify(this.key)}`;
-    const result = await failIfExitDuring(subject, () => current.perform(work, this.#keepsOutput));
+    const subject = `the run of ${JSON.stringify(this.key)}`;
+    return await failIfExitDuring(subject, () => this.#performAndRecord(current, work));
+  }
+
+  async #performAndRecord(current: Attempt, work: (run: Run) => unknown): Promise<unknown> {
+    const result = await current.perform(work, this.#keepsOutput);
     let json: string;
     try {
       json = await this.#record(current, result);
