@@ -1,5 +1,6 @@
 // Tests that work which returns or exits without having finished isn't a success, and that finished work is.
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { spawnSync } from "node:child_process";
 import { once as event } from "node:events";
 import { createServer } from "node:http";
@@ -185,4 +186,21 @@ test("once: a payment is recorded although an HTTP client has read the aborted s
 
   assert.equal(await forms.once(store, pay, { signal: stop.signal }), "not sent");
   assert.equal(await isDone(store), true);
+});
+
+test("a run that an earlier run's timer starts doesn't keep the ended runs", async (t) => {
+  const { mock } = t.mock.method(AsyncLocalStorage.prototype, "run");
+  const store = open("memory:///");
+  const ended = gate();
+  const start = async (n) => {
+    const recorded = gate();
+    await store.once(`chain/${n}`).run(() => {
+      recorded.then(() => (n < 5 ? start(n + 1) : ended.open()));
+    });
+    recorded.open();
+  };
+
+  await Promise.all([start(1), ended]);
+
+  assert.equal(Math.max(...mock.calls.map((call) => call.arguments[0].length)), 1);
 });

@@ -13,6 +13,7 @@ const enclosing = new AsyncLocalStorage<readonly Questions[]>();
 export class Questions {
   readonly #countsSignal: boolean;
   #wasToldToStop = false;
+  #hasEnded = false;
 
   /**
    * `countsSignal` says whether reading the signal is a question. HTTP clients read it too, and we can't tell them from
@@ -27,8 +28,17 @@ export class Questions {
   }
 
   /** Calls `work`, whose questions then count. */
-  runAsWork<T>(work: () => T): T {
-    return enclosing.run([...(enclosing.getStore() ?? []), this], work);
+  async runAsWork<T>(work: () => Promise<T>): Promise<T> {
+    try {
+      return await enclosing.run([...Questions.#ofCurrentWork(), this], work);
+    } finally {
+      this.#hasEnded = true;
+    }
+  }
+
+  /** Leaves out ended runs. A timer inherits the context of the work that set it, and may start the next run. */
+  static #ofCurrentWork(): Questions[] {
+    return enclosing.getStore()?.filter((questions) => !questions.#hasEnded) ?? [];
   }
 
   /** Called when `isHeld` or `check` tells the current code to stop. */
