@@ -8,7 +8,7 @@ import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { open } from "leaselock";
-import { directory, fakeStore, gate, withCode } from "./support.mjs";
+import { directory, fakeStore, gate, never, withCode } from "./support.mjs";
 
 /** Each runs `work(run)` under the key "job/a", with a single attempt. */
 const forms = {
@@ -204,3 +204,35 @@ test("a run that an earlier run's timer starts doesn't keep the ended runs", asy
 
   assert.equal(Math.max(...mock.calls.map((call) => call.arguments[0].length)), 1);
 });
+
+for (const name of ["oncePer", "each"]) {
+  const readers = {
+    "a lock": (store, signal) => store.lock("mail").run(never, { signal }),
+    "a key": (store, signal) => store.once("mail").run(never, { signal }),
+    "a batch": (store, signal) => store.each("mail").run([1], never, { signal }),
+    "an election": (store, signal) => store.election("mail").lead(never, { signal }),
+    "an observer": (store, signal) => store.election("mail").observe({ signal }).next(),
+    "fetch without stack traces": async (_, signal) => {
+      const { stackTraceLimit } = Error;
+      Error.stackTraceLimit = 0;
+      try {
+        await fetch("data:,", { signal });
+      } finally {
+        assert.equal(Error.stackTraceLimit, 0);
+        Error.stackTraceLimit = stackTraceLimit;
+      }
+    },
+  };
+  for (const [reader, read] of Object.entries(readers)) {
+    test(`${name}: work is recorded although ${reader} has read the aborted signal`, async (t) => {
+      const fake = fakeStore(t);
+
+      await forms[name](fake.store, async ({ signal }) => {
+        await fake.loseLease("job/a");
+        await assert.rejects(read(fake.store, signal), withCode("Lost"));
+      });
+
+      assert.equal(await isDone(fake.store), true);
+    });
+  }
+}

@@ -3,6 +3,7 @@
 import { addAbortListener } from "node:events";
 import { callAddon } from "./errors.js";
 import { type NativeCall, native } from "./native.js";
+import { isAborted } from "./questions.js";
 import { emitWarnings, listenForWarnings } from "./warnings.js";
 
 interface WaitOptions {
@@ -18,7 +19,7 @@ interface WaitOptions {
  * Write `return await call(…)`, because an error's stack trace only includes callers that are suspended in an `await`.
  */
 export async function call<T>(start: () => NativeCall<T>, { signal, isWeak }: WaitOptions = {}): Promise<T> {
-  if (signal?.aborted) throw signal.reason;
+  if (isAborted(signal)) throw signal?.reason;
   const operation = callAddon(start);
 
   let wake = () => {};
@@ -29,7 +30,7 @@ export async function call<T>(start: () => NativeCall<T>, { signal, isWeak }: Wa
 
     let isCancelled = false;
     for (;;) {
-      if (!isCancelled && signal?.aborted) {
+      if (!isCancelled && isAborted(signal)) {
         isCancelled = true;
         callAddon(() => operation.cancel());
       }
@@ -66,7 +67,7 @@ function notifyListeners(this: AbortSignal): void {
  * therefore add a single real listener per signal.
  */
 export function onAbort(signal: AbortSignal | undefined, listener: () => void): () => void {
-  if (!signal || signal.aborted) return () => {};
+  if (!signal || isAborted(signal)) return () => {};
 
   const listeners = listenersOf.get(signal) ?? new Set();
   listenersOf.set(signal, listeners);

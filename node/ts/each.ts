@@ -13,6 +13,7 @@ import { fromJson, type Owner } from "./info.js";
 import { type NativeBatch, type NativeEach, type NativeStore, native } from "./native.js";
 import { type Target, waitFor } from "./nesting.js";
 import { optionsJson } from "./options.js";
+import { isAborted } from "./questions.js";
 import { checkWork } from "./work.js";
 
 /** Identifies one piece of work in a batch. Must be a non-empty string or an integer. */
@@ -275,7 +276,7 @@ class Team {
   /** Runs the workers and merges their reports. Doesn't settle until all running work has ended. */
   async run(batches: readonly NativeBatch[]): Promise<BatchReport<string>> {
     const signal = this.#signal;
-    if (signal?.aborted) throw signal.reason;
+    if (isAborted(signal)) throw signal?.reason;
     const stopListening = onAbort(signal, () => this.#claiming.abort(signal?.reason));
 
     const reports: string[] = [];

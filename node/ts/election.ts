@@ -9,6 +9,7 @@ import type { Lease } from "./lease.js";
 import { Lock, type LockParts } from "./lock.js";
 import type { NativeElection } from "./native.js";
 import { CALL_OPTIONS, type CallOptions } from "./options.js";
+import { isAborted } from "./questions.js";
 import { checkWork } from "./work.js";
 
 /** The leader of an election, as recorded in the store. */
@@ -83,7 +84,7 @@ export class Election extends Lock {
         }
         await lease.release();
       } catch (error) {
-        if (hasEndedAsLeader || checked.signal?.aborted) throw error;
+        if (hasEndedAsLeader || isAborted(checked.signal)) throw error;
       }
     }
   }
@@ -111,7 +112,7 @@ export class Election extends Lock {
    */
   async *observe(options?: Pick<CallOptions, "signal">): AsyncGenerator<Leader | null, void, undefined> {
     const { signal } = checkOptions(options, { signal: checkSignal }, "observe()");
-    if (signal?.aborted) throw signal.reason;
+    if (isAborted(signal)) throw signal?.reason;
 
     const observer = callAddon(() => this.#native.observe());
     try {

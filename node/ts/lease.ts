@@ -4,7 +4,7 @@ import { AsyncResource } from "node:async_hooks";
 import { call, onAbort } from "./call.js";
 import { callAddon, fromNative, LostError } from "./errors.js";
 import type { NativeCall, NativeGuard, NativeStore } from "./native.js";
-import { type Questions, runAsListener } from "./questions.js";
+import { isAborted, type Questions, runOutsideWork } from "./questions.js";
 import { track, untrack } from "./unreleased.js";
 
 export class Lease {
@@ -109,7 +109,7 @@ export class Lease {
   /** If the work must stop, aborts the signal and returns the reason. Reads the clock and sends no request. */
   #refresh(): { reason: unknown } | undefined {
     if (!this.#stop && !this.isHeld) this.#stop = { reason: this.#lostError() };
-    if (!this.#stop && this.#caller?.aborted) this.#stop ??= { reason: this.#caller.reason };
+    if (!this.#stop && isAborted(this.#caller)) this.#stop ??= { reason: this.#caller?.reason };
     if (!this.#stop) return undefined;
 
     this.#stopListeningToCaller();
@@ -122,7 +122,7 @@ export class Lease {
     // Restore the real properties first, because `abort` itself reads them in some runtimes.
     Reflect.deleteProperty(controller.signal, "aborted");
     Reflect.deleteProperty(controller.signal, "reason");
-    this.#context?.runInAsyncScope(() => runAsListener(() => controller.abort(reason)));
+    this.#context?.runInAsyncScope(() => runOutsideWork(() => controller.abort(reason)));
     if (this.#questions) this.#interceptReads(controller.signal);
   }
 

@@ -13,6 +13,7 @@ import { call, onAbort } from "./call.js";
 import { BusyError, LeaselockError } from "./errors.js";
 import type { Lease } from "./lease.js";
 import type { NativeCall, NativeStore } from "./native.js";
+import { isAborted } from "./questions.js";
 
 /** What a call acquires and then holds. */
 export interface Target {
@@ -117,7 +118,7 @@ async function waitForOwnKey<T>(
   attempt: Holder,
   refusal: LeaselockError,
 ): Promise<T> {
-  if (signal?.aborted) throw signal.reason;
+  if (isAborted(signal)) throw signal?.reason;
   const waiting = new AbortController();
   const stopListening = onAbort(signal, () => waiting.abort(signal?.reason));
 

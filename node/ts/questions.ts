@@ -2,7 +2,7 @@
 //
 // Such work may return early, so it must not be recorded as done. But work that completes a payment despite an abort
 // must be recorded, or the payment is repeated. So only the work's own question counts: not one from a listener, from
-// code outside the work, or from the runtime.
+// code outside the work, from the runtime or from leaselock itself.
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
@@ -52,17 +52,25 @@ export class Questions {
   }
 }
 
-/** Calls `notify`. The listeners that it triggers aren't part of any work. */
-export function runAsListener(notify: () => void): void {
+/** Calls `action`. Neither its questions nor those of the listeners that it triggers count as any work's. */
+export function runOutsideWork<T>(action: () => T): T {
   // Don't enable the storage in a program that only uses locks.
-  if (enclosing.getStore()) enclosing.run([], notify);
-  else notify();
+  return enclosing.getStore() ? enclosing.run([], action) : action();
+}
+
+/** Reads `aborted` for leaselock itself. Use this for any signal from the user, which may be a guard's. */
+export function isAborted(signal: AbortSignal | undefined): boolean {
+  return signal !== undefined && runOutsideWork(() => signal.aborted);
 }
 
 /** Returns whether the running function `accessor` was called by a built-in module, as in `fetch` or a timer. */
 function isCalledByRuntime(accessor: () => unknown): boolean {
   const trace: { stack?: unknown } = {};
+  // The program may have turned stack traces off. Unlike an assignment, `Reflect.set` tolerates a frozen `Error`.
+  const { stackTraceLimit } = Error;
+  Reflect.set(Error, "stackTraceLimit", 1);
   Error.captureStackTrace(trace, accessor);
+  Reflect.set(Error, "stackTraceLimit", stackTraceLimit);
   const caller = String(trace.stack).split("\n")[1] ?? "";
   return /(at |\()node:/.test(caller);
 }
