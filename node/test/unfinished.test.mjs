@@ -7,6 +7,7 @@ import { createServer } from "node:http";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
+import { inspect } from "node:util";
 import { open } from "leaselock";
 import { directory, fakeStore, gate, never, withCode } from "./support.mjs";
 
@@ -235,4 +236,36 @@ for (const name of ["oncePer", "each"]) {
       assert.equal(await isDone(fake.store), true);
     });
   }
+}
+
+const copies = {
+  "JSON.stringify": (guard) => JSON.parse(JSON.stringify({ guard })).guard,
+  "a rest pattern": ({ name, ...rest }) => rest,
+  "Object.entries": (guard) => Object.fromEntries(Object.entries(guard)),
+  inspect: (guard) => ({ isHeld: !/isHeld: .*false/.test(inspect(guard, { getters: true })) }),
+};
+for (const [name, copy] of Object.entries(copies)) {
+  test(`once: a payment is recorded although ${name} has read the lost run`, async (t) => {
+    const fake = fakeStore(t);
+
+    const seen = await forms.once(fake.store, async (run) => {
+      const before = copy(run).isHeld;
+      await fake.loseLease("job/a");
+      return [before, copy(run).isHeld];
+    });
+
+    assert.deepEqual(seen, [true, false]);
+    assert.equal(await isDone(fake.store), true);
+  });
+
+  test(`once: a question still counts after ${name}`, async (t) => {
+    const fake = fakeStore(t);
+    const work = async (run) => {
+      await fake.loseLease("job/a");
+      copy(run);
+      return run.isHeld;
+    };
+
+    await assert.rejects(forms.once(fake.store, work), withCode("Lost"));
+  });
 }

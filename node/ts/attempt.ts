@@ -118,25 +118,6 @@ export class Attempt {
     this.#target = { kind: "key", names: new Set([name]), stores: [store] };
     this.#lease = new Lease(guard, name, [store], signal, this.#questions);
     this.#run = Object.assign(guardOf(this.#lease), members);
-    Object.defineProperties(this.#run, {
-      isHeld: { get: () => this.#isHeld() },
-      check: { value: () => this.#check() },
-    });
-  }
-
-  #isHeld(): boolean {
-    const { isHeld } = this.#lease;
-    if (!isHeld) this.#questions.onGuardSaidStop();
-    return isHeld;
-  }
-
-  #check(): void {
-    try {
-      this.#lease.check();
-    } catch (reason) {
-      this.#questions.onGuardSaidStop();
-      throw reason;
-    }
   }
 
   /** Like `Lease.perform`. If this returns, the caller must record the success. */

@@ -146,7 +146,14 @@ export function guardOf(lease: Lease): Guard {
     get signal() {
       return lease.signal;
     },
-    check: () => lease.check(),
+    check: () => {
+      try {
+        lease.check();
+      } catch (reason) {
+        lease.onGuardSaidStop();
+        throw reason;
+      }
+    },
     confirm: () => lease.request(() => native.confirm()),
     renew: () => lease.request(() => native.renew()),
     setPayload: (payload) => lease.request(() => native.setPayload(checkJson(payload, "the payload"))),
@@ -155,7 +162,34 @@ export function guardOf(lease: Lease): Guard {
 
   // Don't expose a single `token` for several locks, because one lock's token wouldn't protect another's data.
   if (tokens.length !== 1) Object.defineProperty(guard, "token", { get: refuseToken, enumerable: false });
-  return guard;
+  return noticeIsHeld(guard, lease);
+}
+
+/**
+ * Tells `lease` when code asks `isHeld` and gets false. Logging or copying the guard reads `isHeld` too, but lists the
+ * properties first, so that read is left out.
+ *
+ * Hiding `isHeld` from the list wouldn't do: in a copy it would be undefined, which work would take for a loss.
+ */
+function noticeIsHeld(guard: Guard, lease: Lease): Guard {
+  let isListed = false;
+  return new Proxy(guard, {
+    ownKeys(target) {
+      isListed = true;
+      // Not every listing is followed by a read.
+      Promise.resolve().then(() => {
+        isListed = false;
+      });
+      return Reflect.ownKeys(target);
+    },
+    get(target, property) {
+      if (property !== "isHeld") return Reflect.get(target, property);
+      const { isHeld } = target;
+      if (!isHeld && !isListed) lease.onGuardSaidStop();
+      isListed = false;
+      return isHeld;
+    },
+  });
 }
 
 function refuseToken(): never {

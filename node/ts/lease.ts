@@ -60,6 +60,11 @@ export class Lease {
     if (stop) this.#report(stop.reason);
   }
 
+  /** Called when the guard's `isHeld` or `check` tells the current code to stop. */
+  onGuardSaidStop(): void {
+    this.#questions?.onGuardSaidStop();
+  }
+
   get signal(): AbortSignal {
     if (this.#controller) return this.#controller.signal;
     this.#controller = new AbortController();
