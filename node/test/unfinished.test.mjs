@@ -269,3 +269,77 @@ for (const [name, copy] of Object.entries(copies)) {
     await assert.rejects(forms.once(fake.store, work), withCode("Lost"));
   });
 }
+
+const asks = {
+  isHeld: (guard) => guard.isHeld,
+  check: (guard) => passes(guard.check),
+  "an uncaught check": (guard) => guard.check() ?? true,
+  aborted: (guard) => !guard.signal.aborted,
+};
+for (const [name, form] of Object.entries(forms)) {
+  for (const [question, ask] of Object.entries(asks)) {
+    const counts = name !== "once" || question !== "aborted";
+
+    test(`${name}: ${question} of a lost enclosing guard ${counts ? "counts" : "doesn't count"}`, async (t) => {
+      const fake = fakeStore(t);
+      const guard = await fake.store.lock("outer").acquire();
+      const work = loop(
+        [],
+        () => ask(guard),
+        () => fake.loseLease("outer"),
+      );
+
+      const outcome = form(fake.store, work);
+
+      if (counts) await assert.rejects(outcome, (error) => error === guard.signal.reason);
+      else await outcome;
+      const { history } = await fake.store.once("job/a").inspect();
+      assert.equal(history.at(-1)?.ended === "interrupted", counts);
+      assert.equal(await isDone(fake.store), !counts);
+    });
+  }
+
+  test(`${name}: a released guard, an inner guard and a logged guard don't count`, async (t) => {
+    const fake = fakeStore(t);
+    const released = await fake.store.lock("released").acquire();
+    const logged = await fake.store.lock("logged").acquire();
+    const work = async () => {
+      const inner = await fake.store.lock("inner").acquire();
+      await released.release();
+      await fake.loseLease("inner");
+      await fake.loseLease("logged");
+      JSON.stringify(logged);
+      for (const guard of [released, inner]) {
+        assert.equal(asks.isHeld(guard) || asks.check(guard) || asks.aborted(guard), false);
+      }
+    };
+
+    await form(fake.store, work);
+
+    assert.equal(await isDone(fake.store), true);
+  });
+}
+
+for (const [question, ask] of Object.entries(asks)) {
+  test(`each: a batch starts no more items after ${question} of its leader said stop`, async (t) => {
+    const fake = fakeStore(t);
+    const batch = fake.store.each("job");
+    const terms = [];
+    const lead = (guard) => {
+      const term = { started: 0, finished: 0 };
+      terms.push(term);
+      return batch.run([1, 2, 3, 4, 5], async () => {
+        if (++term.started === 2 && terms.length === 1) await fake.loseLease("leader");
+        if (ask(guard)) term.finished++;
+      });
+    };
+
+    const report = await fake.store.election("leader").lead(lead);
+
+    assert.deepEqual(terms, [
+      { started: 2, finished: 1 },
+      { started: 4, finished: 4 },
+    ]);
+    assert.equal(report.done, 5);
+  });
+}

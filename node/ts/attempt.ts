@@ -19,7 +19,12 @@ import { finishAttempt } from "./work.js";
  *
  * If `isHeld` or `check()` tells the work to stop, the work isn't recorded as done, even if it returns. So ask before a
  * step, not after the last one. In `each` and `oncePer`, the same goes for `signal.aborted`, also if a package reads it
- * for the work.
+ * for the work. A timer that the work starts counts as the work. The guard of a lock or an election that you acquired
+ * before the run began, and haven't released, counts too. The call then rejects with that guard's reason, and a batch
+ * starts no more items.
+ *
+ * leaselock doesn't see a signal derived with `AbortSignal.any`, an inner lock's signal, `remainingMs` or your own flag.
+ * Work that stops for one of those must throw.
  */
 export interface Run extends Guard {
   /**
@@ -108,22 +113,30 @@ export class Attempt {
   readonly #questions: Questions;
   /** Whether this is a batch's item or a scheduled run. The work of a plain `once` is often a payment. */
   readonly #isJob: boolean;
+  /** Set after `perform` if a guard that encloses the run told the work to stop. */
+  enclosingStop: { reason: unknown } | undefined;
 
   constructor({ guard, details }: NativeAttempt, store: NativeStore, signal: AbortSignal | undefined, isJob: boolean) {
     this.#isJob = isJob;
-    // A payment must not be repeated because a later request to some service has read the signal.
-    this.#questions = new Questions(isJob);
     const { name, ...members } = fromJson<Omit<Run, keyof Guard> & { name: string }>(details);
     this.#store = store;
     this.#target = { kind: "key", names: new Set([name]), stores: [store] };
-    this.#lease = new Lease(guard, name, [store], signal, this.#questions);
+    this.#lease = new Lease(guard, name, [store], signal);
+    // A payment must not be repeated because a later request to some service has read the signal.
+    this.#questions = new Questions(this.#lease, isJob);
     this.#run = Object.assign(guardOf(this.#lease), members);
   }
 
   /** Like `Lease.perform`. If this returns, the caller must record the success. */
   async perform<T>(work: (run: Run) => T | PromiseLike<T>, keepsOutput: boolean): Promise<T> {
     const finish = async () => {
-      const result = await this.#questions.runAsWork(() => finishAttempt(work(this.#run), this.#isJob));
+      let result: T;
+      try {
+        result = await this.#questions.runAsWork(() => finishAttempt(work(this.#run), this.#isJob));
+      } finally {
+        const enclosing = this.#questions.stoppedByEnclosing;
+        if (enclosing) this.enclosingStop = this.#lease.stopLike(enclosing);
+      }
       // The work may have returned early.
       if (this.#questions.wasToldToStop) this.#lease.check();
       return result;

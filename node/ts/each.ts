@@ -252,12 +252,14 @@ class Team {
   readonly #signal: AbortSignal | undefined;
   readonly #keepsOutput: boolean;
   /**
-   * Aborted by the caller's signal or by a store error, to stop claiming items. Running work is only stopped by the
-   * caller's signal.
+   * Aborted by the caller's signal, an enclosing guard or a store error, to stop claiming items. Running work is only
+   * stopped by the caller's signal.
    */
   readonly #claiming = new AbortController();
   /** The last error thrown by each item's work. */
   readonly #errors = new Map<string, unknown>();
+  /** Set once a guard that encloses the batch has told an item's work to stop. */
+  #enclosingStop: { reason: unknown } | undefined;
 
   constructor(
     store: NativeStore,
@@ -293,7 +295,8 @@ class Team {
     stopListening();
 
     // Prefer other errors to the abort reason: an unconfirmed success matters more than an earlier abort.
-    if (errors.length > 0) throw errors.find((error) => error !== signal?.reason) ?? errors[0];
+    const stops = [signal?.reason, this.#enclosingStop?.reason];
+    if (errors.length > 0) throw errors.find((error) => !stops.includes(error)) ?? errors[0];
     const merged = callAddon(() => native.mergeReports(reports));
     // `openItems` is only needed for merging.
     const { openItems, ...report } = fromJson<BatchReport<string> & { openItems?: string[] }>(merged);
@@ -317,6 +320,9 @@ class Team {
         await current.perform((run) => this.#work(claim.item, run), this.#keepsOutput);
       } catch (error) {
         this.#errors.set(claim.item, error);
+        // The same guard would stop every remaining item, and use up its attempts.
+        this.#enclosingStop ??= current.enclosingStop;
+        if (this.#enclosingStop) throw this.#enclosingStop.reason;
         continue;
       }
 

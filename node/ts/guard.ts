@@ -5,6 +5,7 @@ import { callAddon, LeaselockError } from "./errors.js";
 import { Fence, type FenceOptions } from "./fence.js";
 import { fromJson, type PastHolder } from "./info.js";
 import type { Lease } from "./lease.js";
+import { Questions } from "./questions.js";
 
 /**
  * A handle on a held lock. You can destructure its methods, as in `({ token, signal, check }) => …`.
@@ -150,7 +151,7 @@ export function guardOf(lease: Lease): Guard {
       try {
         lease.check();
       } catch (reason) {
-        lease.onGuardSaidStop();
+        Questions.onGuardSaidStop(lease);
         throw reason;
       }
     },
@@ -166,7 +167,7 @@ export function guardOf(lease: Lease): Guard {
 }
 
 /**
- * Tells `lease` when code asks `isHeld` and gets false. Logging or copying the guard reads `isHeld` too, but lists the
+ * Notices when code asks `isHeld` and gets false. Logging or copying the guard reads `isHeld` too, but lists the
  * properties first, so that read is left out.
  *
  * Hiding `isHeld` from the list wouldn't do: in a copy it would be undefined, which work would take for a loss.
@@ -185,7 +186,7 @@ function noticeIsHeld(guard: Guard, lease: Lease): Guard {
     get(target, property) {
       if (property !== "isHeld") return Reflect.get(target, property);
       const { isHeld } = target;
-      if (!isHeld && !isListed) lease.onGuardSaidStop();
+      if (!isHeld && !isListed) Questions.onGuardSaidStop(lease);
       isListed = false;
       return isHeld;
     },

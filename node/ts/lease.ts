@@ -4,10 +4,14 @@ import { AsyncResource } from "node:async_hooks";
 import { call, onAbort } from "./call.js";
 import { callAddon, fromNative, LostError } from "./errors.js";
 import type { NativeCall, NativeGuard, NativeStore } from "./native.js";
-import { isAborted, type Questions, runOutsideWork } from "./questions.js";
+import { isAborted, Questions, runOutsideWork } from "./questions.js";
 import { track, untrack } from "./unreleased.js";
 
+let leaseCount = 0;
+
 export class Lease {
+  /** Larger for a lease that was acquired later. */
+  readonly order = leaseCount++;
   readonly native: NativeGuard;
   readonly name: string;
   /**
@@ -15,8 +19,6 @@ export class Lease {
    */
   readonly stores: readonly NativeStore[];
   readonly #caller: AbortSignal | undefined;
-  /** Only set for the lease of run-once work. */
-  readonly #questions: Questions | undefined;
 
   /** Created on first use, because the signal requires watching the lease. */
   #controller: AbortController | undefined;
@@ -35,18 +37,11 @@ export class Lease {
   #isWorking = false;
   #hasReportedLoss = false;
 
-  constructor(
-    native: NativeGuard,
-    name: string,
-    stores: readonly NativeStore[],
-    caller: AbortSignal | undefined,
-    questions?: Questions,
-  ) {
+  constructor(native: NativeGuard, name: string, stores: readonly NativeStore[], caller: AbortSignal | undefined) {
     this.native = native;
     this.name = name;
     this.stores = stores;
     this.#caller = caller;
-    this.#questions = questions;
     track(this);
   }
 
@@ -60,9 +55,16 @@ export class Lease {
     if (stop) this.#report(stop.reason);
   }
 
-  /** Called when the guard's `isHeld` or `check` tells the current code to stop. */
-  onGuardSaidStop(): void {
-    this.#questions?.onGuardSaidStop();
+  /** Whether the program has released or detached the lease, or has begun to. */
+  get isEndedByProgram(): boolean {
+    return this.#ending !== undefined;
+  }
+
+  /** Stops this lease's work for the reason that stopped the work of `other`, and returns that reason. */
+  stopLike(other: Lease): { reason: unknown } | undefined {
+    const stop = other.#refresh();
+    this.#stop ??= stop;
+    return stop;
   }
 
   get signal(): AbortSignal {
@@ -86,11 +88,11 @@ export class Lease {
   #interceptReads(signal: AbortSignal): void {
     const aborted = () => {
       if (!this.#refresh()) return false;
-      this.#questions?.onSignalSaidStop(aborted);
+      Questions.onSignalSaidStop(this, aborted);
       return true;
     };
     const throwIfAborted = () => {
-      if (this.#refresh()) this.#questions?.onSignalSaidStop(throwIfAborted);
+      if (this.#refresh()) Questions.onSignalSaidStop(this, throwIfAborted);
       this.check();
     };
     Object.defineProperties(signal, {
@@ -128,7 +130,7 @@ export class Lease {
     Reflect.deleteProperty(controller.signal, "aborted");
     Reflect.deleteProperty(controller.signal, "reason");
     this.#context?.runInAsyncScope(() => runOutsideWork(() => controller.abort(reason)));
-    if (this.#questions) this.#interceptReads(controller.signal);
+    this.#interceptReads(controller.signal);
   }
 
   #lostError(): unknown {

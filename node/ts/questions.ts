@@ -1,30 +1,39 @@
-// Notices when a run's guard tells its work to stop.
+// Notices when a guard tells a run's work to stop: the run's own guard, or one that was acquired before the run began.
 //
 // Such work may return early, so it must not be recorded as done. But work that completes a payment despite an abort
 // must be recorded, or the payment is repeated. So only the work's own question counts: not one from a listener, from
 // code outside the work, from the runtime or from leaselock itself.
 
 import { AsyncLocalStorage } from "node:async_hooks";
+import type { Lease } from "./lease.js";
 
 /** The runs whose work the current code is part of. */
 const enclosing = new AsyncLocalStorage<readonly Questions[]>();
 
-/** The questions that one run's work asks its guard. */
+/** The questions that one run's work asks guards. */
 export class Questions {
+  readonly #lease: Lease;
   readonly #countsSignal: boolean;
   #wasToldToStop = false;
+  #stoppedByEnclosing: Lease | undefined;
   #hasEnded = false;
 
   /**
    * `countsSignal` says whether reading the signal is a question. HTTP clients read it too, and we can't tell them from
    * the work.
    */
-  constructor(countsSignal: boolean) {
+  constructor(lease: Lease, countsSignal: boolean) {
+    this.#lease = lease;
     this.#countsSignal = countsSignal;
   }
 
   get wasToldToStop(): boolean {
     return this.#wasToldToStop;
+  }
+
+  /** The first lease other than the run's own that told the work to stop. */
+  get stoppedByEnclosing(): Lease | undefined {
+    return this.#stoppedByEnclosing;
   }
 
   /** Calls `work`, whose questions then count. */
@@ -41,14 +50,23 @@ export class Questions {
     return enclosing.getStore()?.filter((questions) => !questions.#hasEnded) ?? [];
   }
 
-  /** Called when `isHeld` or `check` tells the current code to stop. */
-  onGuardSaidStop(): void {
-    if (enclosing.getStore()?.includes(this)) this.#wasToldToStop = true;
+  /** Called when `isHeld` or `check` of the guard of `lease` tells the current code to stop. */
+  static onGuardSaidStop(lease: Lease): void {
+    for (const questions of Questions.#ofCurrentWork()) questions.#note(lease);
   }
 
-  /** Called when `accessor`, a member of the signal, tells the current code to stop. */
-  onSignalSaidStop(accessor: () => unknown): void {
-    if (this.#countsSignal && !isCalledByRuntime(accessor)) this.onGuardSaidStop();
+  /** Called when `accessor`, a member of the signal of `lease`, tells the current code to stop. */
+  static onSignalSaidStop(lease: Lease, accessor: () => unknown): void {
+    for (const questions of Questions.#ofCurrentWork()) {
+      if (questions.#countsSignal && !isCalledByRuntime(accessor)) questions.#note(lease);
+    }
+  }
+
+  #note(lease: Lease): void {
+    // The work can finish without a lock that it acquired itself, or that the program has given up.
+    if (lease.order > this.#lease.order || lease.isEndedByProgram) return;
+    this.#wasToldToStop = true;
+    if (lease !== this.#lease) this.#stoppedByEnclosing ??= lease;
   }
 }
 
