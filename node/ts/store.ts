@@ -206,13 +206,14 @@ export class Store implements AsyncDisposable {
   }
 
   /**
-   * Shuts down the store, aborting the signals of its locks and releasing them as "interrupted".
+   * Shuts down the store and aborts the signals of its locks.
    *
-   * A lock whose work under `run` or `lead` is still running stays held until that work ends. This call doesn't wait
-   * for the work. A guard from `acquire` is released at once.
+   * A guard from `acquire` is released at once, as "interrupted". A lock whose work under `run` or `lead` is still
+   * running stays held and renewed until that work ends. This call doesn't wait for the work, so await `run` or `lead`
+   * before you exit, or the lock stays held until its lease expires.
    *
-   * Waiting calls and all later calls reject with the code "ShutDown". Running `once` work keeps its key, and its
-   * success is still recorded.
+   * Waiting calls and all later calls reject with the code "ShutDown". Running work of `once`, `oncePer` or `each`
+   * keeps its key, and its success is still recorded unless an enclosing guard tells it to stop (see `Run`).
    *
    * You don't need to call `shutdown` before your program exits.
    */

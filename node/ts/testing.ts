@@ -118,7 +118,11 @@ export class FakeStore implements AsyncDisposable {
     refreshAll();
   }
 
-  /** Releases all locks and ends all waits. The store can't be used afterwards. */
+  /**
+   * Ends any outage, and calls `shutdown` on `store` and `otherProcess`. Neither can be used afterwards.
+   *
+   * Work that's still running keeps its lock or key until it ends, and this call doesn't wait for it.
+   */
   async close(): Promise<void> {
     this.endOutage();
     await this.store.shutdown();
