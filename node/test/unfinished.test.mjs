@@ -157,7 +157,6 @@ for (const [name, form] of Object.entries(forms)) {
   const programs = [
     ["() => process.exit(0)", 1],
     ["() => process.exit()", 1],
-    ["() => void setImmediate(() => process.exit(0))", 1],
     ["() => new Promise(() => {})", 1],
     ["() => process.exit(3)", 3],
     ["() => {}", 0],
@@ -341,5 +340,20 @@ for (const [question, ask] of Object.entries(asks)) {
       { started: 4, finished: 4 },
     ]);
     assert.equal(report.done, 5);
+  });
+}
+
+for (const name of ["once", "oncePer"]) {
+  test(`${name}: a process that exits with 0 after the work, but before its record, exits with 1`, (t) => {
+    // `encode` runs at exactly that point, whereas a timer would race with the store.
+    const options = "{ encode: () => process.exit(0), decode: String }";
+    const job = name === "once" ? `once("job", ${options})` : `oncePer("job", "1h", ${options})`;
+    const program = `require("leaselock").open(process.argv[1]).${job}.run(() => 1)`;
+    const cwd = fileURLToPath(new URL("..", import.meta.url));
+
+    const { status, stderr } = spawnSync(process.execPath, ["-e", program, directory(t)], { cwd, encoding: "utf8" });
+
+    assert.equal(status, 1, stderr);
+    assert.match(stderr, /^.*"job".*\n$/);
   });
 }
