@@ -127,9 +127,10 @@ testEach(["lock"], "the lease expires without autoRenew", async (kind, fake) => 
 testEach(ALL, "maxHoldMs ends the lease", async (kind, fake) => {
   const wasHeld = [];
   const running = runAs(kind, fake.store, { ttlMs: LONG, maxHoldMs: 100_000 }, async (guard) => {
-    wasHeld.push(guard.isHeld);
+    wasHeld.push(guard.remainingMs > 0);
     await fake.advance(100_000);
-    wasHeld.push(guard.isHeld);
+    // Don't ask `isHeld`, or a batch would wait for the lease to expire and run the item again.
+    wasHeld.push(guard.remainingMs > 0);
   });
 
   // Ignore the outcome. A lock rejects because of the loss, whereas keyed work that returns is still recorded as done.
