@@ -23,8 +23,8 @@ import { finishAttempt } from "./work.js";
  * before the run began, and haven't released, counts too. The call then rejects with that guard's reason, and a batch
  * starts no more items.
  *
- * leaselock doesn't see a signal derived with `AbortSignal.any`, an inner lock's signal, `remainingMs` or your own flag.
- * Work that stops for one of those must throw.
+ * leaselock doesn't see a signal derived with `AbortSignal.any`, an inner lock's signal, `remainingMs` or your own
+ * flag. Work that stops for one of those must throw.
  */
 export interface Run extends Guard {
   /**
