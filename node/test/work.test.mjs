@@ -154,8 +154,10 @@ test("work that returns something in progress has failed", async (t) => {
       const running = run(store, () => result);
       await assert.rejects(running, withCode("InvalidOptions", message), `${method}, case ${index}`);
 
+      // After a failed term, a candidate would wait for one polling interval.
+      const runAgain = method === "lead" ? underLock.run : run;
       let hasRunAgain = false;
-      await run(store, () => {
+      await runAgain(store, () => {
         hasRunAgain = true;
       });
       assert.ok(hasRunAgain);
