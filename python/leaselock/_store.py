@@ -492,11 +492,11 @@ class Store(BaseStore):
         Also cancels all waits for locks. The store can't be used afterwards.
 
         This doesn't wait for running work. A lock stays held until its `with`
-        block ends, and the block then raises `Lost`. A lock that another running
-        thread or task got from `acquire` stays held until that caller releases
-        it. One that you got from `acquire` yourself is released at once, even if
-        you call this from a signal handler that has interrupted the lock's
-        work. Use a `with` block for such work.
+        block ends, and the block then raises `Lost`. A lock that another
+        running thread or task got from `acquire` stays held until that caller
+        releases it. One that you got from `acquire` yourself is released at
+        once, even if you call this from a signal handler that has interrupted
+        the lock's work. Use a `with` block for such work.
 
         Work running under `once` isn't affected: it keeps its key, and its
         success is recorded when it returns.
