@@ -154,6 +154,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "dropped-guard-releases-lock",
         mistake: "a lock is released under its caller, because its guard was dropped",
         caught_by: Python("test_release.py", "test_dropped_lock_stays_held_until_its_thread_ends"),
-        edits: &[replace("python/leaselock/_dropped.py", "KEPT[guard] = (lease, caller)", "pass")],
+        edits: &[replace("python/leaselock/_dropped.py", "if «caller.has_ended()»:", "True")],
     },
 ];

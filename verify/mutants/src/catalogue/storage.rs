@@ -36,8 +36,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace(
             "crates/check/src/steps.rs",
-            "Some(..=1))) => return Some(())",
-            "Some(..=9))) => return Some(())",
+            "match (missing.verdict, «self.write_quorum().await»)",
+            "Ok(None)",
         )],
     },
     Mutant {
