@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leaselock::once::{Once, Run, Start};
 use leaselock::schedule::Schedule;
-use leaselock::{LeasePhase, Result};
+use leaselock::{LeasePhase, LossReason, Result};
 
 use super::User;
 use crate::checker::{Mode, Outcome, RunFacts};
@@ -90,7 +90,10 @@ impl User {
         let finished = run.finish(&result).await;
         self.with_world(|world| {
             world.run_finished(number, &result, &finished);
-            if let Err(error) = finished {
+            // An operator's break may still have been in flight, and have let another run in.
+            if let Err(error) = finished
+                && !matches!(error.loss_reason(), Some(LossReason::Broken { .. }))
+            {
                 world.violate("without faults every result can be recorded", || error.to_string());
             }
         });
