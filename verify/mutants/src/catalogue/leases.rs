@@ -233,8 +233,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         caught_by: Simulation,
         edits: &[replace(
             "crates/proto/src/record/document.rs",
-            "self.history.iter().rfind(|hold| hold.concerns_next_holder())",
-            "self.history.iter().find(|hold| hold.concerns_next_holder())",
+            "self.history.iter().rfind(|hold| hold.concerns_next_writer())",
+            "self.history.iter().find(|hold| hold.concerns_next_writer())",
         )],
     },
     Mutant {
