@@ -154,6 +154,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
                 "[..«self.needed»]",
                 "self.needed.min(self.validities.len())",
             ),
+            replace("src/lease/state/lease_state.rs", "open.count() < «members.needed()»", "1"),
         ],
     },
     Mutant {
