@@ -541,7 +541,7 @@ def test_program_without_logging_gets_warnings_but_no_import_after_the_hook_of_a
 
         pay(1)
         store.lock("dropped").acquire()
-        store.once_per("nightly", "3650d", timezone="UTC").run(lambda: print)
+        store.once_per("nightly", "3650d", timezone="UTC", encode=int, decode=str).run(lambda: "no number")
         store.once_per("other", "3650d", timezone="UTC").run(list)
         store.once_per("other", "3650d", timezone="UTC", encode=str, decode=int).run(print)
         store.each("built-in").run([1], abs)
@@ -556,7 +556,7 @@ def test_program_without_logging_gets_warnings_but_no_import_after_the_hook_of_a
     assert (done.returncode, done.stdout.split()) == (0, []), done
     for warning in [
         '"dropped" can no longer be released',
-        "it returned a function",
+        "encode or decode failed",
         "cannot be decoded",
         "item 2 failed",
         "AttributeError",
@@ -570,9 +570,10 @@ def test_warning_that_cannot_be_written_does_not_end_the_work():
     code = """
         import os, leaselock
         os.dup2(os.open(os.devnull, os.O_RDONLY), 2)
-        print(leaselock.open("memory:///").once_per("nightly", "3650d", timezone="UTC").run(lambda: print))
+        job = leaselock.open("memory:///").once_per("nightly", "3650d", timezone="UTC", encode=int, decode=str)
+        print(job.run(lambda: "no number"))
     """
-    assert bare_python(code).stdout == "<built-in function print>\n"
+    assert bare_python(code).stdout == "no number\n"
 
 
 FIRST_PAYMENT = "import leaselock; leaselock.open('memory:///').once('pay/42').run(lambda: {'receipt': [7]})"
