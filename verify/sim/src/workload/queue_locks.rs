@@ -115,13 +115,17 @@ impl User {
     ///
     /// A lock's first token must come from a response's date or an object's timestamp. Both can be
     /// missing: the store may not timestamp its objects, and a process stops trusting response
-    /// dates if its clock and the store's drift apart by more than 0.1 %.
+    /// dates if its clock and the store's drift apart by more than 0.1 %, or if a freeze has
+    /// stopped its clock.
     fn may_lack_initial_token(&self, lock: QueueLock) -> bool {
         let store = &self.plan.store;
         let mut processes = self.plan.processes.iter();
         let drifts = processes.any(|process| process.rate.abs_diff(store.rate) > store.rate / 1000);
+        let distrusts_dates = drifts || self.plan.freezes(self.process);
         let key = format!("{}.lock", lock.name());
-        !store.dates_objects && drifts && self.with_world(|world| world.objects.get(&key).is_none())
+        !store.dates_objects
+            && distrusts_dates
+            && self.with_world(|world| world.objects.get(&key).is_none())
     }
 
     pub(super) fn draw_mode(&mut self) -> Mode {
