@@ -19,6 +19,7 @@ them.
 
 from __future__ import annotations
 
+import _thread
 import sys
 import weakref
 
@@ -44,6 +45,7 @@ class Caller:
     def __init__(self) -> None:
         greenlet, task = _greenlet_unless_main(), _current_task()
         self._native_thread = ThreadHandle()
+        self._thread_id = unpatched(_thread, "get_ident")()
         # Programs treat a gevent or eventlet greenlet as a thread. Other greenlets share their thread, like tasks.
         # SQLAlchemy runs parts of a task in such greenlets, so the task takes precedence.
         is_green_thread = greenlet is not None and sleep_of_hub() is not None
@@ -85,6 +87,13 @@ class Caller:
         if self._weak_greenlet is not None and getattr(self._weak_greenlet(), "dead", True):
             return True
         return self._native_thread.has_ended
+
+    def may_be_running(self) -> bool:
+        """Return whether the caller can still be executing Python code.
+
+        `Thread.join` returns a moment before the native thread ends, so `has_ended` alone would race with it.
+        """
+        return not self.has_ended() and self._thread_id in sys._current_frames()
 
     def adopt_current_task(self) -> None:
         """Make the running task count as this caller.

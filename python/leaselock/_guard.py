@@ -447,7 +447,7 @@ class Guard(Leased):
     def _note_shutdown(self, store: BaseStore, caller: Caller) -> None:
         # Without a block, we can't see the work. Assume that it's running if the guard is another live caller's.
         holder = self._holding_caller()
-        is_idle = not self._is_in_block and (holder.encloses(caller) or holder.has_ended())
+        is_idle = not self._is_in_block and (holder.encloses(caller) or not holder.may_be_running())
         if is_idle and store in self._spec.stores:
             self._is_left_to_shutdown = True
             self._report_work()

@@ -68,3 +68,22 @@ def test_cancelled_work_keeps_its_lock_while_it_cleans_up(store):
         asyncio.run(guard.run_async(work()))
     assert seen == [("held", [])]
     eventually("the lock is released", lambda: state_of(store) == ("free", ["interrupted"]))
+
+
+def test_lock_of_a_thread_that_was_just_joined_is_released(tmp_path):
+    """`join` returns a moment before the native thread ends, so repeat to meet that moment."""
+    url = tmp_path.as_uri()
+    other = leaselock.open(url)
+
+    def hold(store, name, guards):
+        guards.append(store.lock(name).acquire())
+
+    for number in range(30):
+        store, guards = leaselock.open(url), []
+        thread = threading.Thread(target=hold, args=(store, f"x/{number}", guards))
+        thread.start()
+        thread.join()
+
+        store.shutdown()
+
+        assert other.lock(f"x/{number}").inspect()["state"] == "free"
