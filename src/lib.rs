@@ -219,7 +219,7 @@ pub use storage::check::diagnosis;
 #[cfg(feature = "__http")]
 pub use storage::config::credentials;
 #[doc(hidden)]
-pub use storage::config::redact;
+pub use storage::config::{redact, text_file};
 pub use storage::key::escape::escape;
 #[doc(hidden)]
 pub use storage::open::local_store;

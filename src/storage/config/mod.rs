@@ -2,9 +2,11 @@
 //!
 //! Start reading at [`options`]. [`url_parts`] parses store URLs, and [`redact`] keeps secrets out
 //! of messages. `credentials.rs` has the public types for custom credential providers.
+//! [`text_file`] decodes the files that users write.
 
 #[cfg(feature = "__http")]
 pub mod credentials;
 pub(super) mod options;
 pub mod redact;
+pub mod text_file;
 pub(super) mod url_parts;
