@@ -199,13 +199,19 @@ function refuseToken(): never {
 
 /** @internal */
 export function ownedGuardOf(lease: Lease, canDetach: boolean): OwnedGuard {
-  return Object.assign(guardOf(lease), {
+  const guard = Object.assign(guardOf(lease), {
     release: () => lease.release(),
     markFailed: (reason: string) => lease.native.markFailed(checkText(reason, "the reason")),
     markInterrupted: (reason: string) => lease.native.markInterrupted(checkText(reason, "the reason")),
     detach: async () => (canDetach ? fromJson<DetachedLease>(await lease.detach()) : refuseDetach()),
-    [Symbol.asyncDispose]: () => lease.dispose(),
   });
+
+  // `await using` looks up this method when its block begins, and a shutdown must not release the lock during the block.
+  const beginBlock = () => {
+    lease.native.beginWork();
+    return () => lease.dispose();
+  };
+  return Object.defineProperty(guard, Symbol.asyncDispose, { get: beginBlock, configurable: true }) as OwnedGuard;
 }
 
 /**

@@ -208,9 +208,9 @@ export class Store implements AsyncDisposable {
   /**
    * Shuts down the store and aborts the signals of its locks.
    *
-   * A guard from `acquire` is released at once, as "interrupted". A lock whose work under `run` or `lead` is still
-   * running stays held and renewed until that work ends. This call doesn't wait for the work, so await `run` or `lead`
-   * before you exit, or the lock stays held until its lease expires.
+   * A lock whose work under `run`, `lead` or `await using` is still running stays held and renewed until that work
+   * ends. This call doesn't wait for the work, so await it before you exit, or the lock stays held until its lease
+   * expires. Any other guard is released at once, as "interrupted".
    *
    * Waiting calls and all later calls reject with the code "ShutDown". Running work of `once`, `oncePer` or `each`
    * keeps its key, and its success is still recorded unless an enclosing guard tells it to stop (see `Run`).
