@@ -207,6 +207,8 @@ pub use proto::lease::{LossReason, PollPolicy, ReleaseOutcome};
 pub use proto::record::Payload;
 pub use proto::types::error::{Error, ErrorKind, Result};
 pub use proto::types::holder::HolderId;
+#[doc(hidden)]
+pub use proto::types::text;
 pub use proto::types::token::FencingToken;
 pub use recipes::internal::is_internal_name;
 #[cfg(feature = "schedule")]

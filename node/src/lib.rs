@@ -43,3 +43,9 @@ pub fn version() -> &'static str {
 pub fn escape(text: Uint8ArraySlice<'_>) -> napi::Result<String> {
     leaselock::escape(&*text).map_err(errors::from_library)
 }
+
+/// Makes stored text safe to show in a message.
+#[napi(catch_unwind)]
+pub fn printable(text: String) -> String {
+    leaselock::text::printable(&text)
+}

@@ -224,11 +224,11 @@ test("a stored reason cannot forge a line of the message", async () => {
   const store = open("memory:///");
   const each = store.each("job", { maxAttempts: 1 });
   const fail = () => {
-    throw Object.assign(new Error(), { name: "a\nforged" });
+    throw Object.assign(new Error(), { name: "a\nforged ##[error]\u202e" });
   };
   await assert.rejects(each.run(["x"], fail), ItemsFailedError);
 
-  await assert.rejects(each.run(["x"], never), { message: /"x": a\ufffdforged/ });
+  await assert.rejects(each.run(["x"], never), { message: /"x": a forged ##\\\[error]\ufffd/ });
 });
 
 test("a long item is shortened in the message, but not in the report", async () => {

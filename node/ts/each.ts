@@ -198,7 +198,7 @@ export class Each {
     const { failures, total } = report;
     const lines = [`${failures.length} of ${total} items of ${JSON.stringify(this.prefix)} have failed:`];
     for (const { item, reason, attempts } of failures.slice(0, NAMED_FAILURES)) {
-      lines.push(printable(`  ${JSON.stringify(shorten(String(item)))}: ${reason} (attempts: ${attempts})`));
+      lines.push(native.printable(`  ${JSON.stringify(shorten(String(item)))}: ${reason} (attempts: ${attempts})`));
     }
     if (failures.length > NAMED_FAILURES) {
       lines.push(`  and ${failures.length - NAMED_FAILURES} more, listed in the error's report property`);
@@ -208,11 +208,6 @@ export class Each {
     const thrown = failures.find((failure) => "error" in failure);
     return Object.assign(new ItemsFailedError(lines.join("\n")), { report }, thrown && { cause: thrown.error });
   }
-}
-
-/** Replaces control characters so that a stored failure reason can't forge log lines. */
-function printable(text: string): string {
-  return text.replace(/\p{Cc}/gu, "\ufffd");
 }
 
 /** Shortens an item for messages. Like the Rust core, truncates it to 80 characters if it's longer than 150. */

@@ -125,6 +125,7 @@ interface Addon {
   listenForWarnings(listener: () => void): void;
   yieldNow(): NativeCall<void>;
   escape(text: Uint8Array): string;
+  printable(text: string): string;
   StoreBuilder: new (url: string, options: string) => NativeStoreBuilder;
   Quorum: new (stores: NativeStore[]) => NativeQuorum;
   Lock: {

@@ -62,7 +62,7 @@ mod _leaselock {
             thread::ThreadHandle,
         },
         names::{check_key, escape_bytes},
-        values::quoted,
+        values::{printable, quoted},
     };
     use crate::{imports, with_statement};
 

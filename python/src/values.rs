@@ -61,5 +61,11 @@ pub(crate) fn to_json(value: impl Serialize) -> String {
 /// Quotes a name the way the library's own messages do.
 #[pyfunction]
 pub(crate) fn quoted(name: &str) -> String {
-    format!("{name:?}")
+    printable(&format!("{name:?}"))
+}
+
+/// Makes stored text safe to show in a message.
+#[pyfunction]
+pub(crate) fn printable(text: &str) -> String {
+    leaselock::text::printable(text)
 }

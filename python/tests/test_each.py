@@ -401,8 +401,8 @@ def test_stored_reason_cannot_forge_a_line_of_the_message(store):
     each = store.each("job", max_attempts=1)
 
     def fail(item):
-        raise type("a\nforged", (Exception,), {})
+        raise type("a\nforged ##[error]\u202e", (Exception,), {})
 
     for _ in range(2):
-        with pytest.raises(leaselock.ItemsFailed, match="'x': .*a\ufffdforged"):
+        with pytest.raises(leaselock.ItemsFailed, match=r"'x': .*a forged ##\\\[error]\ufffd"):
             each.run(["x"], fail)

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, Either, select};
 use leaselock::inspect::LockInfo;
 use leaselock::once::Run;
+use leaselock::text::is_control;
 use leaselock::{Error, ErrorKind, FencingToken, Lock, Payload, ReleaseOutcome, Result, Store};
 use serde::{Deserialize, Serialize};
 
@@ -197,7 +198,7 @@ fn readable_end(text: &str) -> String {
                 readable.push('\n');
             }
             '\n' | '\t' => readable.push(character),
-            _ if character.is_control() || changes_layout(character) => {
+            _ if is_control(character) => {
                 readable.push(char::REPLACEMENT_CHARACTER);
             }
             _ => readable.push(character),
@@ -205,14 +206,6 @@ fn readable_end(text: &str) -> String {
     }
     // Truncate again, because a replacement character can be longer than the one it replaced.
     last_bytes(readable.trim_end()).to_owned()
-}
-
-/// Whether this is a Unicode bidirectional control (UAX #9), line separator or paragraph separator.
-fn changes_layout(character: char) -> bool {
-    matches!(
-        character,
-        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
-    )
 }
 
 /// Returns the longest suffix of `text` that fits in `MAX_BYTES` without splitting a character.

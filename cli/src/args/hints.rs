@@ -3,7 +3,7 @@
 use clap::Parser;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use super::{Cli, Command, words};
+use super::{Cli, Command, quoted, words};
 use crate::output::exit::{self, CliError};
 use crate::output::{format, redact};
 
@@ -127,9 +127,10 @@ pub(super) fn with_missing_dashes(words: &[String]) -> Option<String> {
     let (ours, command) = words.split_at((1..words.len()).find(is_start_of_command)?);
 
     let ours = match ours {
-        [_, subcommand, lock] => format!("{subcommand} {lock}"),
+        [_, subcommand, lock] => format!("{subcommand} {}", quoted(lock)),
         _ => "…".to_owned(),
     };
+    let command: Vec<_> = command.iter().map(|word| quoted(word)).collect();
     Some(format!("leaselock {ours} -- {}", command.join(" ")))
 }
 

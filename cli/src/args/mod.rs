@@ -34,6 +34,7 @@ pub(crate) use detached::{AcquireArgs, HandleArgs, ReleaseArgs, RenewArgs};
 pub(crate) use each::EachArgs;
 pub(crate) use hold::HoldArgs;
 pub(crate) use inspect::{HistoryArgs, LsArgs, ShowArgs, StatusArgs};
+pub(crate) use leaselock::text::quoted;
 pub(crate) use prune::{Also, PruneArgs};
 pub(crate) use repair::{BreakArgs, ForgetArgs, ResizeArgs, RetireArgs};
 pub(crate) use run::{ElectArgs, RunArgs};
@@ -41,8 +42,6 @@ pub(crate) use run::{ElectArgs, RunArgs};
 pub(crate) use shared::KeyArgs;
 pub(crate) use shared::{BusyArgs, OnLost, OwnerArgs, StopArgs};
 pub(crate) use tools::{CompletionsArgs, DoctorArgs, EscapeArgs, ManualArgs};
-#[cfg(unix)]
-pub(crate) use values::quoted;
 pub(crate) use values::{DEFAULT_TTL, TTL, duration};
 
 /// Parses this process's arguments. The returned matches show which options the user typed.

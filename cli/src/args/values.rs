@@ -42,14 +42,6 @@ pub(super) fn holder(text: &str) -> Result<HolderId, String> {
 pub(super) fn token(text: &str) -> Result<FencingToken, String> {
     text.parse().map_err(|_| "not a fencing token: expected an integer".to_owned())
 }
-/// Quotes `word` for a shell, if it needs quoting.
-pub(crate) fn quoted(word: &str) -> String {
-    let is_plain = |character: char| character.is_alphanumeric() || "-_./:=@,+".contains(character);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
-}
 
 #[cfg(test)]
 mod tests {

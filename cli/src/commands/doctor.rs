@@ -32,7 +32,8 @@ pub(crate) async fn doctor(global: &GlobalArgs, args: &DoctorArgs) -> Result<u8,
     if args.json {
         stdout::print_json(&diagnosis)?;
     } else {
-        stdout::print(&report(store.url(), &diagnosis))?;
+        // The report may have colours.
+        stdout::print_exact(&report(store.url(), &diagnosis))?;
     }
 
     match diagnosis.obstacle().and_then(|obstacle| obstacle.problems.first()) {
@@ -151,7 +152,11 @@ fn feature_lines(support: &Support) -> String {
 
 /// Wraps `text` into lines, with `start` at the beginning of the first.
 fn wrapped(start: &str, text: &str) -> Vec<String> {
-    format::wrap([start].into_iter().chain(text.split(' ')), " ", DEFAULT_COLUMNS)
+    format::wrap(
+        [start].into_iter().chain(format::printable(text).split(' ')),
+        " ",
+        DEFAULT_COLUMNS,
+    )
 }
 
 /// The symbol at the start of a line, and its ANSI colour code.

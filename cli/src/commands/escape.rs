@@ -9,6 +9,6 @@ use crate::output::stdout;
 /// Scripts use this to build a lock name or key from a path or id that contains forbidden
 /// characters.
 pub(crate) fn escape(args: &EscapeArgs) -> Result<u8, CliError> {
-    stdout::print(&leaselock::escape(args.text.as_encoded_bytes())?)?;
+    stdout::print_exact(&leaselock::escape(args.text.as_encoded_bytes())?)?;
     Ok(0)
 }

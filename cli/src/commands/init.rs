@@ -22,7 +22,7 @@ pub(crate) async fn init(global: &GlobalArgs) -> Result<u8, CliError> {
                 .hint("create a bucket or container with your cloud provider's tools"));
         }
         let store = Store::builder(url).option("create", "true").open().await?;
-        stdout::print(store.url())?;
+        stdout::print_exact(store.url())?;
     }
     Ok(0)
 }

@@ -89,7 +89,7 @@ async fn output_of_last_failure(store: &Store, info: &LockInfo) -> Option<String
     })
 }
 
-/// Formats the last failure and its `output`, which the library has already made safe to print.
+/// Formats the last failure and its `output`.
 fn failure_lines(failure: &PastHolder, output: &str) -> Vec<String> {
     let heading = format!(
         "last failure  {} on {}, after {}: {}",
@@ -99,7 +99,7 @@ fn failure_lines(failure: &PastHolder, output: &str) -> Vec<String> {
         failure.reason.as_deref().unwrap_or(failure.ended.as_str()),
     );
     let mut lines = vec![format::printable(&heading)];
-    lines.extend(output.lines().map(|line| format!("  | {line}")));
+    lines.extend(output.lines().map(|line| format!("  | {}", format::printable(line))));
     lines
 }
 

@@ -13,6 +13,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use etcetera::BaseStrategy;
+use leaselock::text::{operand, quoted};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -58,7 +59,7 @@ pub(super) fn settings(global: &GlobalArgs) -> Result<Vec<Setting>, CliError> {
         if file.is_readable_by_others && contents.has_secrets() {
             let name = &file.name;
             format::print_status(&format!("warning: other users can read the secrets in {name}"));
-            format::print_status(&format!("hint: chmod 600 {name}"));
+            format::print_status(&format!("hint: chmod 600 {}", operand(name)));
         }
     }
 
@@ -125,7 +126,7 @@ impl ConfigFile {
     fn read(global: &GlobalArgs) -> Result<Option<Self>, CliError> {
         let path = global.config.as_ref().map(PathBuf::from).or_else(user_path);
         let Some(path) = path.filter(|path| path != Path::new("")) else { return Ok(None) };
-        let name = format::printable(&path.to_string_lossy());
+        let name = path.to_string_lossy().into_owned();
         let unreadable = |error| {
             // The user may have passed settings, including secrets, instead of a path.
             let shown = if name.contains('=') { redact::HIDDEN } else { name.as_str() };
@@ -151,7 +152,7 @@ impl ConfigFile {
                     exit::CONFIGURATION,
                     format!("refusing {name}: {fault}"),
                 )
-                .hint(format!("pass --config {name} if you trust it, or '' for none")));
+                .hint(format!("pass --config {} if you trust it, or '' for none", quoted(&name))));
             }
         };
 

@@ -11,6 +11,7 @@ use leaselock::inspect::{
     EndReason, HolderInfo, Kind, LockInfo, LockState, Mode, Owner, WaiterInfo, this_host,
 };
 use leaselock::quorum::QuorumInfo;
+pub(crate) use leaselock::text::printable;
 #[cfg(unix)]
 use nix::unistd::{User, getuid};
 use unicode_width::UnicodeWidthStr;
@@ -264,12 +265,6 @@ fn own_position(waiters: &[WaiterInfo]) -> Option<usize> {
 /// containers can share both.
 pub(crate) fn is_this_process(owner: &Owner) -> bool {
     owner.pid == Some(std::process::id()) && owner.host == this_host()
-}
-
-/// Replaces control characters. Any client of the store can write labels and notes, and could
-/// otherwise use escape sequences to control the terminal of anyone who lists the locks.
-pub(crate) fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
 /// Returns a key's [`printable`] name. For an `each` item, the name shows `item` as it appeared in
@@ -530,11 +525,6 @@ mod tests {
         assert_eq!(duration(Duration::from_secs(200)), "3m 20s");
         assert_eq!(duration(Duration::from_secs(3_725)), "1h 2m");
         assert_eq!(duration(Duration::from_secs(90_061)), "1day 1h");
-    }
-
-    #[test]
-    fn printable_replaces_control_characters() {
-        assert_eq!(printable("a\u{1b}[2Jb\nc"), "a\u{fffd}[2Jb\u{fffd}c");
     }
 
     #[test]

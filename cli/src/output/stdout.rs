@@ -7,6 +7,7 @@ use std::io::{self, Write};
 #[cfg(unix)]
 use std::os::fd::{AsFd, BorrowedFd};
 
+use leaselock::text::printable;
 use serde::Serialize;
 
 use crate::output::exit::{self, CliError};
@@ -47,19 +48,25 @@ pub(crate) fn is_also_stderr() -> io::Result<bool> {
     Ok((out.st_dev, out.st_ino) == (err.st_dev, err.st_ino))
 }
 
-/// Like [`write()`], but adds a newline.
-pub(crate) fn print(line: &str) -> Result<Delivery, CliError> {
-    write(format!("{line}\n").as_bytes())
+/// Prints `text` for people to read, making each of its lines [`printable`].
+pub(crate) fn print(text: &str) -> Result<Delivery, CliError> {
+    let lines: Vec<_> = text.split('\n').map(printable).collect();
+    print_exact(&lines.join("\n"))
+}
+
+/// Prints `text` and a newline, for a program that needs it unchanged.
+pub(crate) fn print_exact(text: &str) -> Result<Delivery, CliError> {
+    write(format!("{text}\n").as_bytes())
 }
 
 /// Prints `result` as indented JSON.
 pub(crate) fn print_json(result: &impl Serialize) -> Result<Delivery, CliError> {
-    print(&serde_json::to_string_pretty(result).map_err(not_json)?)
+    print_exact(&serde_json::to_string_pretty(result).map_err(not_json)?)
 }
 
 /// Prints `result` as a single line of JSON.
 pub(crate) fn print_json_line(result: &impl Serialize) -> Result<Delivery, CliError> {
-    print(&serde_json::to_string(result).map_err(not_json)?)
+    print_exact(&serde_json::to_string(result).map_err(not_json)?)
 }
 
 fn not_json(error: serde_json::Error) -> CliError {

@@ -7,7 +7,6 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use crate::args::quoted;
-use crate::output::format;
 
 /// The most bytes of a script's shebang line that Linux reads.
 const MAX_FIRST_LINE: u64 = 256;
@@ -22,7 +21,7 @@ pub(super) fn advice(program: &str, is_for_item: bool) -> Option<String> {
         return Some(missing_interpreter(&file));
     }
     if Path::new(program).is_file() {
-        return Some(format!("it is not in PATH: write ./{}", format::printable(&quoted(program))));
+        return Some(format!("it is not in PATH: write ./{}", quoted(program)));
     }
     if SHELL_BUILTINS.contains(&program) || program.contains([' ', '&', '|', ';', '<', '>', '$']) {
         // Pass the item in a variable. If it were substituted into the script, the shell would

@@ -127,7 +127,7 @@ fn handle_file_is_private() {
     // An existing handle file must not be overwritten: it may be the only trace of a lease.
     let again = sandbox.output(&["acquire", "--ttl", "1m", "--handle", "lease.json", "b"]);
     assert_code(&again, 64);
-    assert!(stderr(&again).contains("leaselock release --handle lease.json"), "{}", stderr(&again));
+    assert!(stderr(&again).contains("leaselock release --handle=lease.json"), "{}", stderr(&again));
     assert_eq!(json(&fs::read_to_string(&file).unwrap()), renewed);
     assert!(!sandbox.record("b").exists());
 

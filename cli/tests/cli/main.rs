@@ -68,6 +68,7 @@ mod once;
 mod one_host;
 mod one_name;
 mod outcomes;
+mod pasted_hints;
 mod pause;
 mod periods;
 mod previous_hold;

@@ -71,3 +71,39 @@ fn no_record_of_the_corpus_harms_the_command() {
         assert!(printed.contains(expected), "no record has led to {expected:?}");
     }
 }
+
+#[test]
+fn stored_text_is_no_command_of_a_ci_runner() {
+    const NAME: &str = "::warning::MARK ##[error]MARK";
+    const TEXT: &str = "A title that is long enough to be wrapped, and then ::warning::MARK \
+                        ##vso[task.complete]MARK \u{202e}MARK";
+    let sandbox = Sandbox::new();
+    let job = ["run", "--once-per", "3650d", "--timezone", "UTC", "--keep-stderr", "--owner", TEXT];
+    let script = [NAME, "--", "sh", "-c", r#"echo "$0" >&2; false"#, TEXT];
+    let failed = sandbox.output(&[&job[..], &script].concat());
+    assert!(stderr(&failed).contains(TEXT), "the job's own output was changed: {failed:?}");
+    let acquire = ["acquire", "--ttl", "1h", "--owner", TEXT, "--note", TEXT, NAME];
+    assert!(sandbox.output(&acquire).status.success());
+
+    for arguments in [
+        &["ls", "--all"][..],
+        &["show", NAME],
+        &["history", NAME],
+        &["history", "--since", "1d"],
+        &["status"],
+        &["-v", "run", "--no-wait", NAME, "--", "true"],
+        &["break", "--force", "--now", NAME],
+        &["forget", "--force", NAME],
+    ] {
+        let printed = printed_safely(&sandbox, arguments);
+        assert!(printed.contains("MARK"), "{arguments:?}: {printed}");
+        for marker in ["##[", "##vso[", "\u{202e}"] {
+            assert!(!printed.contains(marker), "{arguments:?}: {printed}");
+        }
+        let is_command = |line: &str| line.trim_start().starts_with("::warning");
+        assert!(!printed.lines().any(is_command), "{arguments:?}: {printed}");
+    }
+
+    assert_eq!(stdout(&sandbox.output(&["ls", "--all", "--names"])), format!("{NAME}\n"));
+    assert_eq!(sandbox.show(NAME)["name"], NAME);
+}

@@ -24,6 +24,7 @@ use proto::protocol::period::{OwnPeriod, Position};
 use proto::record::{HolderEntry, Kind, OnceResult, PeriodEntry, Record, cut_to_fit};
 use proto::storage::max_drift;
 use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::text::operand;
 
 use crate::driver::{LockTarget, initial_token};
 use crate::lease::guard::LockGuard;
@@ -504,10 +505,10 @@ impl<'a> PeriodCall<'a> {
         // Name the token, so that the command can't erase a later success if it's pasted days later.
         let hint = format!(
             "if you moved the job, it resumes by itself in a later period; to repeat it now, call \
-             again after `leaselock forget --expect-token {} -- '{}'`; if these are two jobs, give \
+             again after `leaselock forget --expect-token {} {}`; if these are two jobs, give \
              the second a name of its own",
             success.done.token,
-            name.replace('\'', r"'\''"),
+            operand(name),
         );
         Err(Error::new(ErrorKind::UnfitStore, message).with_hint(hint))
     }

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::fmt;
 
 use leaselock::inspect::{EndReason, LockInfo, PastHolder};
+use leaselock::text::printable;
 use leaselock::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 
@@ -155,8 +156,8 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { item, attempts, reason, .. } = self;
         // Don't use `Debug`, which would also escape backslashes and many scripts' accents.
-        let item = shorten(item).replace(char::is_control, "\u{fffd}");
-        let reason = reason.replace(char::is_control, "\u{fffd}");
+        let item = printable(&shorten(item));
+        let reason = printable(reason);
         match attempts {
             0 => write!(f, "\"{item}\": {reason}"),
             1 => write!(f, "\"{item}\" after 1 attempt: {reason}"),

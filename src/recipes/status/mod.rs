@@ -163,8 +163,9 @@ impl StatusQuery {
         };
         let message = format!("{prefix:?} is a batch, and `status` judges only jobs");
         let hint = format!(
-            "`leaselock show {prefix}` or the batch's `inspect` shows its progress; to monitor it, \
-             run it from a scheduled job"
+            "`leaselock show {}` or the batch's `inspect` shows its progress; to monitor it, \
+             run it from a scheduled job",
+            leaselock::text::operand(prefix)
         );
         Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(hint))
     }

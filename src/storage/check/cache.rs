@@ -32,7 +32,8 @@ use std::time::Duration;
 use leaselock_check::Dialect;
 use object_store::path::Path;
 use proto::storage::{StoreTimeBounds, Version};
-use proto::types::error::{ErrorKind, Result, printable};
+use proto::types::error::{ErrorKind, Result};
+use proto::types::text::printable;
 
 use crate::runtime::clock::WallTime;
 use crate::storage::backend::Backend;

@@ -18,6 +18,7 @@ use std::time::Duration;
 use leaselock_check::Dialect;
 use object_store::path::Path;
 use proto::storage::Version;
+use proto::types::text::printable;
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::clock::BootTime;
@@ -103,7 +104,7 @@ impl<'a> Claimant<'a> {
         if let Some(failure) = self.new_failure(&found) {
             // Replace control characters, because this text comes from the store and will be shown
             // on a terminal.
-            return ClaimOutcome::Unfit(failure.message.replace(char::is_control, " "));
+            return ClaimOutcome::Unfit(printable(&failure.message));
         }
         let unchanged_for = self.on_read(&found);
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use chrono::{DateTime, SecondsFormat};
 use leaselock_check::{Diagnosis, Failure, Finding};
 use proto::types::error::{Error, ErrorKind};
+use proto::types::text::printable;
 
 use crate::runtime::clock::WallTime;
 
@@ -62,7 +63,7 @@ impl Proof {
             nonce: nonce.parse().ok()?,
             bare_e_tags: bare_e_tags.parse().ok()?,
             // Strip control characters: the text comes from the store and is shown on a terminal.
-            seen: seen.replace(char::is_control, " "),
+            seen: printable(seen),
         })
     }
 

@@ -233,8 +233,9 @@ fn already_exists_error(path: &Path) -> CliError {
     };
     match fault {
         None => failure.hint(format!(
-            "if the run that wrote it has ended, `leaselock release --handle {shown}` releases its \
-             lock, and deletes the file"
+            "if the run that wrote it has ended, `leaselock release --handle={}` releases its \
+             lock, and deletes the file",
+            leaselock::text::quoted(&path.to_string_lossy())
         )),
         // Don't suggest `release`, which would reject this file, or at least the store it names.
         Some(fault) => failure.detail(&fault).hint("delete it, or choose another file"),

@@ -120,7 +120,7 @@ fn deliver_handle(
         }
     }
     let text = if args.json { object.to_string() } else { handle.holder.to_string() };
-    let failure = match stdout::print(&text) {
+    let failure = match stdout::print_exact(&text) {
         Ok(Delivery::Written) => return Ok(()),
         // Other subcommands ignore a closed pipe. Here the caller would miss the handle that it
         // asked for, and might never release the lock.
@@ -163,7 +163,7 @@ pub(crate) async fn renew(global: &GlobalArgs, args: &RenewArgs) -> Result<u8, C
         format::print_status(&format!("{} (the lease was renewed)", failure.message));
     }
     if args.json {
-        stdout::print(&handle.to_json().to_string())?;
+        stdout::print_exact(&handle.to_json().to_string())?;
     }
     Ok(0)
 }
@@ -201,7 +201,7 @@ pub(crate) async fn release(global: &GlobalArgs, args: &ReleaseArgs) -> Result<u
     if args.json {
         let outcome = if lost.is_some() { "lost" } else { "released" };
         let object = json!({ "name": name, "holder": holder.to_string(), "outcome": outcome });
-        stdout::print(&object.to_string())?;
+        stdout::print_exact(&object.to_string())?;
     }
     match lost {
         None => Ok(0),

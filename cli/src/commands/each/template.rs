@@ -4,7 +4,8 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
-use crate::args::quoted;
+use leaselock::text::is_plain;
+
 use crate::commands::each::scripts::{self, ScriptRunner};
 use crate::output::exit::{self, CliError};
 use crate::supervisor::job::PLACEHOLDER;
@@ -61,7 +62,7 @@ pub(super) fn check_common_mistakes(template: &[OsString]) -> Result<(), CliErro
 /// An item that needs no quoting is safe there. We can't quote the others ourselves, because the
 /// script may have its own quotes around the placeholder, and we don't know which shell reads it.
 pub(super) fn misreader_of(item: &str, template: &[OsString]) -> Option<ScriptRunner> {
-    if quoted(item) == item {
+    if is_plain(item) {
         return None;
     }
     inspect(template, ScriptRunner::find)

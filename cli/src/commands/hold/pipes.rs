@@ -85,7 +85,7 @@ fn print_events(events: &mut mpsc::UnboundedReceiver<String>) {
         //
         // On any other failure we return. That closes the channel, which tells `next_line` that the
         // program can no longer be told about a loss.
-        if stdout::print(&event).is_err() {
+        if stdout::print_exact(&event).is_err() {
             return;
         }
     }

@@ -30,7 +30,7 @@ pub(super) async fn print(
         } else {
             listed.name
         };
-        if stdout::print(&line)? == Delivery::NoReader {
+        if stdout::print_exact(&line)? == Delivery::NoReader {
             break;
         }
     }

@@ -24,7 +24,7 @@ pub(crate) async fn status(global: &GlobalArgs, args: &StatusArgs) -> Result<u8,
     print_remarks(&overview, &store);
 
     if args.prometheus {
-        stdout::print(&prometheus::render(&overview, store.url(), &args.names, asked_at))?;
+        stdout::print_exact(&prometheus::render(&overview, store.url(), &args.names, asked_at))?;
         // The alert rules decide whether the jobs are healthy. The exit code only tells the caller
         // whether to publish this output.
         return Ok(0);
@@ -34,7 +34,11 @@ pub(crate) async fn status(global: &GlobalArgs, args: &StatusArgs) -> Result<u8,
             stdout::print_json_line(job)?;
         }
     } else if args.html {
-        stdout::print(&page::render(&overview, store.url(), store.clock().now().wall.into()))?;
+        stdout::print_exact(&page::render(
+            &overview,
+            store.url(),
+            store.clock().now().wall.into(),
+        ))?;
     } else {
         // `--quiet` hides healthy jobs, so that cron only sends mail if something is wrong.
         let shown: Vec<_> = overview.jobs.iter().filter(|it| !it.is_ok || !global.quiet).collect();
@@ -84,7 +88,7 @@ fn check_no_name_is_a_file(
         Err(error) => error.code == exit::USAGE && name.starts_with(['/', '.']),
     };
     if is_no_job {
-        let hint = format!("to save the output, write >{}", format::printable(name));
+        let hint = format!("to save the output, write >{}", leaselock::text::quoted(name));
         return Err(CliError::new(exit::USAGE, format!("there is no job {name:?}")).hint(hint));
     }
     Ok(())

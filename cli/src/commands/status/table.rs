@@ -84,7 +84,7 @@ fn end_of_output(job: &JobStatus) -> Vec<String> {
     let mut lines = Vec::new();
     for text in last_lines(job.output.as_deref().unwrap_or_default()) {
         let mut line = QUOTE.to_owned();
-        for character in format::printable(&text).chars() {
+        for character in text.chars() {
             if line.width() + character.width().unwrap_or(0) > width {
                 lines.push(line);
                 line = QUOTE.to_owned();
@@ -96,10 +96,9 @@ fn end_of_output(job: &JobStatus) -> Vec<String> {
     lines
 }
 
-/// Returns the last non-blank lines of a job's output.
+/// Returns the last non-blank lines of a job's output, ready to print.
 pub(super) fn last_lines(output: &str) -> Vec<String> {
     let lines: Vec<_> = output.lines().filter(|line| !line.trim().is_empty()).collect();
     let last = &lines[lines.len().saturating_sub(OUTPUT_LINES)..];
-    // Tabs are control characters, so they would otherwise be shown as replacement characters.
-    last.iter().map(|line| line.replace('\t', " ")).collect()
+    last.iter().map(|line| format::printable(line)).collect()
 }

@@ -3,6 +3,7 @@
 
 use crate::record::{Kind, RecordError};
 use crate::types::error::{Error, ErrorKind};
+use crate::types::text::operand;
 
 /// The error after many consecutive compare-and-swap conflicts. It's `Unavailable`, and therefore
 /// transient, because the record may be quiet on the next attempt.
@@ -33,8 +34,9 @@ pub fn limit_mismatch(name: &str, limit: u32, stored: u32) -> Error {
     let message = format!("the semaphore {name:?} has {stored} permits, not {limit}");
     Error::new(ErrorKind::LimitMismatch, message).with_detail(stored).with_hint(format!(
         "use the limit {stored} and acquire at most that many permits, or change the limit with \
-         `leaselock resize {name} {limit}` or the method `resize`; processes with the old limit \
-         keep working"
+         `leaselock resize {} {limit}` or the method `resize`; processes with the old limit \
+         keep working",
+        operand(name)
     ))
 }
 

@@ -10,6 +10,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use crate::types::text::printable;
+
 use crate::types::token::FencingToken;
 
 /// The result of the library's fallible functions.
@@ -323,14 +325,6 @@ pub fn with_causes(error: &(dyn StdError + 'static)) -> String {
         }
     }
     text
-}
-
-/// Returns `text` on a single line, with control characters replaced.
-///
-/// Messages quote server responses and data stored by other clients, which could otherwise forge
-/// log lines or control the terminal.
-pub fn printable(text: &str) -> String {
-    text.replace(['\n', '\r', '\t'], " ").replace(char::is_control, "\u{fffd}")
 }
 
 /// Returns the error for a reply channel that closed without a reply, which means that the replying

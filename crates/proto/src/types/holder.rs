@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::types::error::{Error, ErrorKind};
+use crate::types::text::printable;
 use crate::types::token::FencingToken;
 
 /// The id of one acquisition: a random UUID.
@@ -152,9 +153,9 @@ impl Owner {
 impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.label.is_empty() {
-            write!(f, "{}", self.host)?;
+            write!(f, "{}", printable(&self.host))?;
         } else {
-            write!(f, "{} on {}", self.label, self.host)?;
+            write!(f, "{} on {}", printable(&self.label), printable(&self.host))?;
         }
         if let Some(pid) = self.pid {
             write!(f, " (pid {pid})")?;

@@ -553,7 +553,7 @@ fn unsupported(profile: &Profile, key: &str) -> Error {
     let way_out = format!(
         "has {key}, which leaselock does not support: use another profile with `credential_process \
          = aws configure export-credentials --profile {}`",
-        profile.name()
+        proto::types::text::quoted(profile.name())
     );
     fault(profile, &way_out)
 }

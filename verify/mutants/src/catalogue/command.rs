@@ -79,7 +79,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "item-runs-as-code",
         mistake: "the shell of ssh splits an item, or executes it",
         caught_by: Rust("cli", "each::item_that_needs_quoting_fails_in_a_remote_command"),
-        edits: &[replace("cli/src/commands/each/template.rs", "quoted(item) == item", "true")],
+        edits: &[replace("cli/src/commands/each/template.rs", "is_plain(item)", "true")],
     },
     // Reintroduces the bug fixed in 07706f54.
     Mutant {
