@@ -452,7 +452,8 @@ impl RecordMachine {
         if self.cleanups.need_initial_token(&self.snapshot, &self.in_flight)
             && !self.in_flight.is_querying()
         {
-            return Some(self.send_query(Requester::Cleanup, Query::InitialToken(None), cx));
+            let query = Query::InitialToken(self.snapshot.store_time());
+            return Some(self.send_query(Requester::Cleanup, query, cx));
         }
         None
     }
@@ -828,6 +829,7 @@ impl RecordMachine {
         // write expected.
         if let WriteOutcome::Unknown(_) = outcome {
             self.in_flight.on_write_ambiguous(self.snapshot.version());
+            self.snapshot.discard_time_of_absence();
         }
         let may_be_late = self.snapshot.may_have_created_late(&write.record, cx.now);
         // The write may have used the initial token. Reusing it for a second creation could issue
@@ -1060,9 +1062,13 @@ impl RecordMachine {
     fn on_query_failed(&mut self, failed: PendingQuery, error: &Error, cx: &mut Context<'_>) {
         let op = match failed.requester {
             Requester::Acquire(op) => op,
-            // A cleanup has no caller to notify. It just repeats the query, so it needs a backoff.
+            // A cleanup has no caller to notify. It backs off, and then reads again: the record may
+            // exist by now, and on a store without timestamps only a response can tell the time.
             Requester::Cleanup => {
                 self.lease_retry.on_failure(cx);
+                if self.snapshot.version().is_none() && !self.in_flight.is_writing() {
+                    self.snapshot.forget();
+                }
                 return;
             }
         };

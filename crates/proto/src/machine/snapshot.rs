@@ -466,6 +466,14 @@ impl Snapshot {
         self.initial_token = None;
     }
 
+    /// Forgets the store's time if it came with a read that found no record. After a write that may
+    /// have created the record, the next initial token must come from a later time (hazard H9).
+    pub(super) fn discard_time_of_absence(&mut self) {
+        if self.version().is_none() {
+            self.store_time = None;
+        }
+    }
+
     /// Forgets everything except `max_token`, which still keeps tokens rising after a deletion.
     pub(super) fn forget(&mut self) {
         *self = Self::unknown_after(self.max_token);

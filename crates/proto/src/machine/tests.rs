@@ -433,6 +433,35 @@ fn cleanup_of_an_ambiguous_creation_asks_again_where_tokens_start() {
     assert_eq!(record.token, token(9000));
 }
 
+/// If a store has no timestamps, only a response can tell its time. A cleanup that just repeated its
+/// query would never end, and a semaphore's acquisitions would wait for it.
+#[test]
+fn cleanup_that_gets_no_initial_token_reads_again() {
+    let dated = |now: BootTime| {
+        let time = StoreTimeBounds::from_date(START.wall, Duration::ZERO, now, now);
+        (Response::Read(Ok(Read::absent(now, Some(time)).into())), time)
+    };
+    let mut talk = Conversation::new();
+    let op = talk.acquire(1, Wait::Forever);
+    talk.expect_read();
+    talk.respond(dated(talk.now.boot).0);
+    talk.expect_query();
+    talk.respond(Response::Query(Ok(QueryResult::InitialToken(token(5000)))));
+    talk.expect_write();
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+    talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+
+    // The time from before the creation must not be used again.
+    assert!(matches!(talk.expect_query(), Query::InitialToken(None)));
+    talk.respond(Response::Query(Err(unavailable())));
+    talk.sleep_until_timeout();
+
+    talk.expect_read();
+    let (response, time) = dated(talk.now.boot);
+    talk.respond(response);
+    assert!(matches!(talk.expect_query(), Query::InitialToken(Some(it)) if it == time));
+}
+
 #[test]
 fn only_an_acknowledged_renewal_extends_the_lease() {
     let (mut talk, guard, _) = Conversation::holding();
