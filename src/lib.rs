@@ -30,10 +30,11 @@
 //!
 //! 1. **A lock has at most one holder in the store:** its record never names two, even if the
 //!    hosts' clocks are wrong.
-//! 2. **Each holder gets a larger [fencing token](LockGuard::token) than all earlier holders,** as
-//!    long as the lock's record isn't deleted.
-//! 3. **A holder can normally detect a lost lease before another process gets the lock,** by
-//!    calling [`LockGuard::is_held`], though this depends on the clocks.
+//! 2. **Each holder gets a larger [fencing token](LockGuard::token) than all earlier holders,** unless
+//!    the lock's record is deleted by something other than [`Store::prune`].
+//! 3. **A holder can detect a lost lease before another process gets the lock,** by calling
+//!    [`LockGuard::is_held`]. The hosts' clocks needn't agree, but their rates must be within 13 %
+//!    of each other, and a paused host's clock must count the pause.
 //! 4. **A crashed holder's lock becomes available again,** as long as the store responds.
 //! 5. **A [fence](fencing) refuses the writes of earlier holders** once a new holder has claimed
 //!    the object, as long as all writers use a fence and the object isn't deleted.
@@ -145,7 +146,7 @@
 //! For faster builds and startup, use ring instead: enable `aws-base`, `azure-base` or `gcp-base`
 //! together with `ring`. Do this only in an application, not in a library, because opening the
 //! first cloud store then installs ring for the whole process, unless a provider is already
-//! installed.
+//! installed. If you also build your own client, read [`Store::from_object_store`] first.
 
 // Some code is used only by the directory store, which Windows doesn't have.
 #![cfg_attr(windows, allow(dead_code, reason = "the build for Unix finds code that nothing uses"))]
