@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use leaselock::schedule::Schedule;
 
 use super::help;
-use super::values::{duration, not_empty};
+use super::values::{FOREVER, TimeLimit, duration, not_empty, time_limit};
 use crate::output::{exit, format};
 
 /// What to do if the lock is busy.
@@ -22,9 +22,10 @@ pub(crate) struct BusyArgs {
     ///
     /// On timeout, the exit code is 75. Checking a new store takes a few seconds, which do not
     /// count as waiting, even with --no-wait [env: LEASELOCK_WAIT]
-    #[arg(short, long, value_name = "DUR", value_parser = duration)]
+    #[arg(short, long, value_name = "DUR", value_parser = time_limit)]
+    #[arg(default_value = FOREVER, hide_default_value = true)]
     #[arg(help_heading = help::BUSY)]
-    pub(crate) wait: Option<Duration>,
+    pub(crate) wait: TimeLimit,
 
     /// Exit with N instead of 75
     #[arg(short = 'E', long, value_name = "N")]
@@ -134,9 +135,10 @@ pub(crate) struct KeyArgs {
     /// How long a --once success is kept, 1s to 100 years [default: forever]
     ///
     /// After this time, the same key runs the work again, and `leaselock prune` may delete the key.
-    #[arg(long, value_name = "DUR", value_parser = duration)]
+    #[arg(long, value_name = "DUR", value_parser = time_limit)]
+    #[arg(default_value = FOREVER, hide_default_value = true)]
     #[arg(help_heading = help::ONCE, hide_short_help = true)]
-    pub(crate) retention: Option<Duration>,
+    pub(crate) retention: TimeLimit,
 
     /// Give up after N attempts [default: no limit]
     ///
@@ -185,7 +187,8 @@ pub(crate) struct ScheduleArgs {
 
     /// Your scheduler's time zone, such as Europe/Berlin or UTC
     ///
-    /// Required, unless SCHEDULE repeats at even intervals of at most an hour, such as 10m.
+    /// Required, unless SCHEDULE names it, or repeats at even intervals of at most an hour, such as
+    /// 10m.
     #[arg(long, value_name = "TIMEZONE")]
     #[arg(help_heading = help::ONCE, hide_short_help = true)]
     timezone: Option<String>,

@@ -11,10 +11,24 @@ pub(crate) const DEFAULT_TTL: &str = "30s";
 pub(crate) const TTL: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(24 * 60 * 60);
 
-/// Parses a duration with units, such as `30s` or `1h30m`, without checking its range. Used for
+/// The value of an option whose default is to have no time limit.
+pub(crate) const FOREVER: &str = "forever";
+
+/// A duration, or `None` for [`FOREVER`].
+///
+/// For a field written as `Option<_>`, clap would supply the `Some` itself. With this alias, the
+/// parser returns the whole value, and the option needs `FOREVER` as its `default_value`.
+pub(crate) type TimeLimit = Option<Duration>;
+
+/// Parses a duration such as `30s`, `1h30m` or `PT10M`, without checking its range. Used for
 /// options, environment variables and the configuration file.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text).map_err(|error| format!("{error} (such as 30s, 5m, 1h30m)"))
+    leaselock::duration::parse(text)
+}
+
+/// Parses a [`duration`] or [`FOREVER`].
+pub(crate) fn time_limit(text: &str) -> Result<TimeLimit, String> {
+    if text.trim().eq_ignore_ascii_case(FOREVER) { Ok(None) } else { duration(text).map(Some) }
 }
 
 /// Rejects every value. Used for options that aren't supported on Windows.

@@ -23,7 +23,7 @@ pub(crate) const KEYS: [Key; 10] = [
     Key { name: STORE_OPTIONS, default: "none", check: |_| Ok(()) },
     Key { name: "no-check", default: "false", check: |text| parse_switch(text).map(drop) },
     Key { name: "ttl", default: args::DEFAULT_TTL, check: check_ttl },
-    Key { name: "wait", default: "forever", check: check_duration },
+    Key { name: "wait", default: "forever", check: |text| args::time_limit(text).map(drop) },
     Key { name: "kill-grace", default: "a sixth of the TTL, at most 5s", check: check_duration },
     Key { name: "owner", default: "the user name", check: |_| Ok(()) },
     Key { name: "on-lost", default: "term", check: |text| parse_on_lost(text).map(drop) },

@@ -232,7 +232,8 @@ impl Settings {
     /// `--no-wait` clears a configured wait. If both stayed set, a busy lock would be reported as a
     /// timeout.
     fn apply_wait(&self, busy: &mut BusyArgs) {
-        busy.wait = if busy.no_wait { None } else { self.duration("wait") };
+        let wait = self.text("wait").and_then(|text| args::time_limit(text).ok()).flatten();
+        busy.wait = if busy.no_wait { None } else { wait };
     }
 
     /// Returns the value of `key`, if it's set. Values are validated when they're read, so the

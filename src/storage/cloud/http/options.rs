@@ -18,6 +18,7 @@ use tower_service::Service;
 
 use crate::runtime::rng::SystemRandomness;
 use crate::storage::cloud::settings::means_on;
+use crate::storage::config::duration;
 
 const USER_AGENT: &str = concat!("leaselock/", env!("CARGO_PKG_VERSION"));
 
@@ -118,7 +119,8 @@ pub(super) fn is_on(options: &ClientOptions, key: Key) -> Result<bool> {
 }
 
 fn duration(options: &ClientOptions, key: Key) -> Result<Option<Duration>> {
-    parse(options, key, "use a duration such as 30s", |text| humantime::parse_duration(text).ok())
+    let hint = "use a duration such as 30s, 10m or PT10M, and not the ambiguous unit M";
+    parse(options, key, hint, |text| duration::parse(text).ok())
 }
 
 fn integer<T: FromStr>(options: &ClientOptions, key: Key) -> Result<Option<T>> {
@@ -166,7 +168,7 @@ mod tests {
             (Key::Timeout, "5 s"),
             (Key::ConnectTimeout, "1m 30s"),
             (Key::ReadTimeout, "90 seconds"),
-            (Key::PoolIdleTimeout, "1h"),
+            (Key::PoolIdleTimeout, "PT1H"),
             (Key::PoolMaxIdlePerHost, "0"),
             (Key::RandomizeAddresses, "Off"),
             (Key::Http1Only, "no"),
@@ -182,6 +184,7 @@ mod tests {
                 |value| apply(ClientBuilder::new(), &ClientOptions::new().with_config(key, value));
 
             assert!(with(valid).is_ok(), "{key:?}");
+            assert!(with("10M").is_err(), "{key:?}");
             assert!(with("maybe").unwrap_err().to_string().contains(key.as_ref()), "{key:?}");
         }
     }
