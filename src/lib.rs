@@ -221,6 +221,9 @@ pub use storage::backend::conditional_store;
 pub use storage::check::diagnosis;
 #[cfg(feature = "__http")]
 pub use storage::config::credentials;
+#[cfg(any(feature = "__http", feature = "schedule"))]
+#[doc(hidden)]
+pub use storage::config::duration;
 #[doc(hidden)]
 pub use storage::config::{redact, text_file};
 pub use storage::key::escape::escape;

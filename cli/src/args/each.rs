@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, value_parser};
 
 use super::shared::{OwnerArgs, StopArgs};
-use super::values::{DEFAULT_TTL, duration};
+use super::values::{DEFAULT_TTL, FOREVER, TimeLimit, duration, time_limit};
 
 #[derive(Args, Debug)]
 pub(crate) struct EachArgs {
@@ -58,9 +58,10 @@ pub(crate) struct EachArgs {
     ///
     /// Make this long enough to cover the batch and all its reruns, or finished items will run
     /// again.
-    #[arg(long, value_name = "DUR", value_parser = duration)]
+    #[arg(long, value_name = "DUR", value_parser = time_limit)]
+    #[arg(default_value = FOREVER, hide_default_value = true)]
     #[arg(hide_short_help = true)]
-    pub(crate) retention: Option<Duration>,
+    pub(crate) retention: TimeLimit,
 
     /// Accept a PREFIX that contains a word such as null, or a {placeholder}
     ///
@@ -76,8 +77,9 @@ pub(crate) struct EachArgs {
     pub(crate) ttl: Duration,
 
     /// Stop CMD after this long on one item
-    #[arg(long, value_name = "DUR", value_parser = duration)]
-    pub(crate) max_hold: Option<Duration>,
+    #[arg(long, value_name = "DUR", value_parser = time_limit)]
+    #[arg(default_value = FOREVER, hide_default_value = true)]
+    pub(crate) max_hold: TimeLimit,
 
     /// If CMD fails or is stopped, store its stderr tail
     ///

@@ -42,7 +42,7 @@ pub(crate) use run::{ElectArgs, RunArgs};
 pub(crate) use shared::KeyArgs;
 pub(crate) use shared::{BusyArgs, OnLost, OwnerArgs, StopArgs};
 pub(crate) use tools::{CompletionsArgs, DoctorArgs, EscapeArgs, ManualArgs};
-pub(crate) use values::{DEFAULT_TTL, TTL, duration};
+pub(crate) use values::{DEFAULT_TTL, TTL, duration, time_limit};
 
 /// Parses this process's arguments. The returned matches show which options the user typed.
 ///

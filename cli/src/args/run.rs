@@ -11,7 +11,7 @@ use clap::{ArgGroup, Args};
 
 use super::help;
 use super::shared::{BusyArgs, KeyArgs, OnLost, OwnerArgs, ScheduleArgs, StopArgs};
-use super::values::{DEFAULT_TTL, duration};
+use super::values::{DEFAULT_TTL, FOREVER, TimeLimit, duration, time_limit};
 
 #[derive(Args, Debug, Default)]
 #[command(group = ArgGroup::new("kind").args(["shared", "exclusive", "limit", "once"]))]
@@ -40,8 +40,9 @@ pub(crate) struct RunArgs {
     pub(crate) ttl: Duration,
 
     /// Stop CMD after this long, in case it hangs
-    #[arg(long, value_name = "DUR", value_parser = duration)]
-    pub(crate) max_hold: Option<Duration>,
+    #[arg(long, value_name = "DUR", value_parser = time_limit)]
+    #[arg(default_value = FOREVER, hide_default_value = true)]
+    pub(crate) max_hold: TimeLimit,
 
     /// If CMD fails or is stopped, store its stderr tail
     ///

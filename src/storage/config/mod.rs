@@ -6,6 +6,8 @@
 
 #[cfg(feature = "__http")]
 pub mod credentials;
+#[cfg(any(feature = "__http", feature = "schedule"))]
+pub mod duration;
 pub(super) mod options;
 pub mod redact;
 pub mod text_file;
