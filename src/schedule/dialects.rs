@@ -1,101 +1,176 @@
-//! Error hints for schedules written in other schedulers' syntax.
+//! Translates schedules written in other schedulers' syntax into ours.
 //!
-//! We refuse these expressions instead of translating them automatically, because the same text
-//! means different times to different schedulers. A sixth field may be the second or the year, and
-//! day 1 may be Sunday or Monday.
+//! We accept a spelling only if it has one meaning. A sixth field may be the second or the year,
+//! and day 1 may be Sunday or Monday. A wrong guess gives a schedule that skips most runs, so such
+//! a spelling is refused, with a hint that states our interpretation and what to write for it.
 //!
-//! But a user who translates by hand and drops the wrong field gets a schedule that skips most
-//! runs. So the hint states how we interpreted the text, and what to write in that case. If we
-//! aren't sure of the translation, we don't suggest one.
+//! Records store the translation, so their readers need to know only our own syntax.
 
 use jiff::Span;
 
+use super::fields::{self, named_weekdays};
 use super::pattern::Pattern;
-use super::zone::Zone;
 
-const WEEKDAYS: [&str; 7] = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"];
-
-/// The largest seconds field that we suggest simply dropping. A call in the last tenth of a minute
-/// may count towards the next minute, so dropping a later second isn't safe.
+/// The largest seconds field that we simply drop. A call in the last tenth of a minute may count
+/// towards the next minute, so dropping a later second isn't safe.
 const LAST_HARMLESS_SECOND: u32 = 50;
 
-/// Returns a hint on what to write instead of the refused `text`, whose fields must be separated by
-/// single spaces.
-pub(super) fn hint(text: &str) -> Option<String> {
-    if let Some(rest) = text.strip_prefix("CRON_TZ=").or(text.strip_prefix("TZ=")) {
-        return for_zone_prefix(rest);
+/// What a text means, as an expression of ours.
+pub(super) struct Translation<'a> {
+    /// If the text has no certain translation, this is the text without its zone. It may be invalid
+    /// either way.
+    pub(super) expression: String,
+    /// The name of the time zone that the text contains.
+    pub(super) zone: Option<&'a str>,
+    /// Whether the expression is a duration of elapsed time, which ignores clock changes.
+    pub(super) is_interval: bool,
+    /// What to write instead, if the meaning depends on the scheduler.
+    pub(super) hint: Option<String>,
+}
+
+/// How one dialect reads a text.
+enum Reading {
+    /// As this expression.
+    Certain(String),
+    /// As this duration of elapsed time.
+    Interval(String),
+    /// Not as all other dialects do. Contains the hint for the user.
+    Ambiguous(String),
+}
+
+/// Translates `text`, whose fields must be separated by single spaces.
+pub(super) fn translate(text: &str) -> Translation<'_> {
+    let unchanged = |text: &str, zone| Translation {
+        expression: text.to_owned(),
+        zone,
+        is_interval: false,
+        hint: None,
+    };
+
+    // Only systemd puts a zone at the end.
+    if let Some((event, zone)) = text.rsplit_once(' ')
+        && zone.starts_with(|letter: char| letter.is_ascii_alphabetic())
+        && let Some(expression) = from_systemd(event)
+    {
+        return Translation { expression, ..unchanged(event, Some(zone)) };
+    }
+
+    let after_prefix = text.strip_prefix("CRON_TZ=").or(text.strip_prefix("TZ="));
+    let mut translation = match after_prefix.and_then(|rest| rest.split_once(' ')) {
+        Some((zone, schedule)) => unchanged(schedule, Some(zone)),
+        None => unchanged(text, None),
+    };
+    match read(&translation.expression) {
+        Some(Reading::Certain(expression)) => translation.expression = expression,
+        Some(Reading::Interval(duration)) => {
+            translation.expression = duration;
+            translation.is_interval = true;
+        }
+        Some(Reading::Ambiguous(hint)) => {
+            let place = if translation.zone.is_some() { "after the time zone, " } else { "" };
+            translation.hint = Some(format!("{place}{hint}"));
+        }
+        None => {}
+    }
+    translation
+}
+
+/// Reads a schedule without a zone. Returns `None` if it is ours already, or in no known dialect.
+fn read(text: &str) -> Option<Reading> {
+    // Records have the expression, and a call warns if it changes. So never rewrite a valid one.
+    if is_valid(text) {
+        return None;
     }
     if let Some(interval) = text.strip_prefix("@every ").or(argument_of("rate", text)) {
-        return for_interval(interval);
+        return read_interval(interval);
     }
-    if let Some(expression) = from_systemd(text).filter(|expression| is_valid(expression)) {
-        return Some(format!("if this is a systemd schedule, write '{expression}'"));
+    if let Some(expression) = from_name(text) {
+        return Some(Reading::Certain(expression.to_owned()));
+    }
+    if let Some(expression) = from_systemd(text) {
+        return read_systemd(text, expression);
     }
 
-    let fields: Vec<_> = argument_of("cron", text).unwrap_or(text).split(' ').collect();
-    for_fields(&fields)
+    let aws_argument = argument_of("cron", text);
+    let fields: Vec<_> = aws_argument.unwrap_or(text).split(' ').collect();
+    read_fields(&fields, aws_argument.is_some())
 }
 
-fn for_zone_prefix(text: &str) -> Option<String> {
-    let (zone, expression) = text.split_once(' ')?;
-    Zone::find(zone).ok()?;
-    let advice = if is_valid(expression) {
-        format!("write '{expression}'")
-    } else {
-        for_fields(&expression.split(' ').collect::<Vec<_>>())?
-    };
-    Some(format!("give {zone} as the time zone, and {advice}"))
-}
-
-/// Returns the hint for robfig/cron's `@every 5m` and AWS's `rate(5 minutes)`.
-fn for_interval(text: &str) -> Option<String> {
+/// Reads the argument of robfig/cron's `@every 5m` or AWS's `rate(5 minutes)`.
+fn read_interval(text: &str) -> Option<Reading> {
     if !is_valid(text) {
         return None;
     }
     let span: Span = text.parse().ok()?;
-    let duration = format!("{span:#}").replace(' ', "");
-    // Suggest UTC, because these intervals ignore clock changes.
-    Some(format!(
-        "write '{duration}' with the time zone UTC; its periods start at multiples of that time on \
-         the clock, and not when the scheduler was started"
-    ))
+    Some(Reading::Interval(format!("{span:#}").replace(' ', "")))
 }
 
-/// Returns the hint for an expression with six or seven fields.
+fn from_name(text: &str) -> Option<&'static str> {
+    match text.to_ascii_lowercase().as_str() {
+        "@every_second" | "@secondly" => Some("1s"),
+        "@every_minute" | "@minutely" => Some("* * * * *"),
+        "@quarterly" => Some("0 0 1 1,4,7,10 *"),
+        _ => None,
+    }
+}
+
+/// Reads five to seven fields. `is_aws` says that they were written inside `cron(…)`.
 ///
-/// Quartz and AWS require a `?` in one of their day fields. Its position tells us whether the first
-/// field is the second (Quartz) or the minute (AWS).
-fn for_fields(fields: &[&str]) -> Option<String> {
-    let is_aws = fields.get(2) == Some(&"?") || fields.get(4) == Some(&"?");
-    let may_be_quartz = fields.get(3) == Some(&"?") || fields.get(5) == Some(&"?");
+/// Only a day field can be `?`, and only the weekday can be a weekday's name. Their position tells
+/// us whether the first of six fields is the second (Quartz, Spring) or the minute (AWS).
+fn read_fields(fields: &[&str], is_aws: bool) -> Option<Reading> {
+    let has_days_at = |day: usize, weekday: usize| {
+        let names_a_day = |field: &&str| field.split([',', '-', '#']).any(fields::is_weekday);
+        [day, weekday].iter().any(|index| fields.get(*index) == Some(&"?"))
+            || fields.get(weekday).is_some_and(names_a_day)
+    };
 
     match *fields {
-        [minute, hour, day, month, weekday, "*"] if is_aws => {
-            let weekday = named_weekdays(weekday)?;
-            let expression = with_second("0", [minute, hour, day, month, &weekday])?;
-            Some(format!("if the last field is the year, as in AWS, write '{expression}'"))
+        [minute, hour, day, month, weekday] if !is_aws => {
+            Some(Reading::Certain(fields::expression([minute, hour, day, month, weekday])))
         }
-        [second, minute, hour, day, month, weekday, "*"] if may_be_quartz => {
-            let weekday = named_weekdays(weekday)?;
-            let expression = with_second(second, [minute, hour, day, month, &weekday])?;
-            Some(format!("if this is a Quartz schedule, write '{expression}'"))
+        [minute, hour, day, month, weekday, "*"] if is_aws || has_days_at(2, 4) => {
+            read_with_year("0", [minute, hour, day, month, weekday], is_aws)
         }
-        [second, minute, hour, day, month, weekday] if !is_aws => {
-            let expression = with_second(second, [minute, hour, day, month, weekday])?;
-            let hint = format!(
-                "if the first field is the second, as in Spring and NestJS, write '{expression}'"
-            );
-            let for_quartz = named_weekdays(weekday)
-                .and_then(|named| with_second(second, [minute, hour, day, month, &named]));
-            match for_quartz {
-                Some(other) if may_be_quartz && other != expression => {
-                    Some(format!("{hint}; but for Quartz, whose day 1 is Sunday, write '{other}'"))
-                }
-                _ => Some(hint),
-            }
+        [second, minute, hour, day, month, weekday, "*"] => {
+            read_with_year(second, [minute, hour, day, month, weekday], is_aws)
+        }
+        [second, minute, hour, day, month, weekday] if !has_days_at(2, 4) => {
+            read_without_year(second, [minute, hour, day, month, weekday], has_days_at(3, 5))
         }
         _ => None,
     }
+}
+
+/// Reads an expression whose last field, which was `*`, is the year.
+fn read_with_year(second: &str, fields: [&str; 5], is_aws: bool) -> Option<Reading> {
+    let [minute, hour, day, month, weekday] = fields;
+    let named = named_weekdays(weekday)?;
+    let expression = with_second(second, [minute, hour, day, month, &named])?;
+    if is_aws || named == weekday {
+        return Some(Reading::Certain(expression));
+    }
+    let hint = format!("if day 1 is Sunday, as in Quartz and AWS, write '{expression}'");
+    is_valid(&expression).then_some(Reading::Ambiguous(hint))
+}
+
+/// Reads six fields, of which the first is probably the second, or certainly if `is_second_first`.
+fn read_without_year(second: &str, fields: [&str; 5], is_second_first: bool) -> Option<Reading> {
+    let [minute, hour, day, month, weekday] = fields;
+    let expression = with_second(second, fields)?;
+    let for_quartz = named_weekdays(weekday)
+        .and_then(|named| with_second(second, [minute, hour, day, month, &named]))
+        .filter(|other| is_second_first && *other != expression);
+    if is_second_first && for_quartz.is_none() {
+        return Some(Reading::Certain(expression));
+    }
+
+    let mut hint =
+        format!("if the first field is the second, as in Spring and NestJS, write '{expression}'");
+    if let Some(other) = for_quartz {
+        hint += &format!("; but for Quartz, whose day 1 is Sunday, write '{other}'");
+    }
+    is_valid(&expression).then_some(Reading::Ambiguous(hint))
 }
 
 /// Translates five cron `fields` plus a seconds field into our syntax. Returns `None` if there is
@@ -103,16 +178,17 @@ fn for_fields(fields: &[&str]) -> Option<String> {
 fn with_second(second: &str, fields: [&str; 5]) -> Option<String> {
     let fields = fields.map(|field| if field == "?" { "*" } else { field });
     let [_, _, day, _, weekday] = fields;
-    // Schedulers disagree on whether both day fields must match, on which weekday a step starts
-    // from, and on the rarer uses of `L`.
-    let has_both_days = day != "*" && weekday != "*";
-    let has_rare_last = (day.contains('L') && day != "L") || weekday == "L";
-    if has_both_days || weekday.contains('/') || has_rare_last {
+    // Schedulers disagree on whether both day fields must match (unless a `+` says so), on which
+    // weekday a step starts from, and on the rarer uses of `L`.
+    let has_both_days = day != "*" && weekday != "*" && !weekday.starts_with('+');
+    let has_open_step = weekday.split(',').any(|item| item.contains('/') && !item.contains('-'));
+    let has_rare_last = (day.contains('L') && !matches!(day, "L" | "LW")) || weekday == "L";
+    if has_both_days || has_open_step || has_rare_last {
         return None;
     }
 
     if second.parse().is_ok_and(|second: u32| second <= LAST_HARMLESS_SECOND) {
-        return Some(fields.join(" ")).filter(|expression| is_valid(expression));
+        return Some(fields::expression(fields));
     }
     let step: u32 = match second {
         "*" => 1,
@@ -122,24 +198,19 @@ fn with_second(second: &str, fields: [&str; 5]) -> Option<String> {
     is_even.then(|| format!("{step}s"))
 }
 
-/// Replaces the numbers in a Quartz or AWS day-of-week field, where 1 is Sunday, with day names.
-fn named_weekdays(field: &str) -> Option<String> {
-    let mut named = String::new();
-    for (index, letter) in field.char_indices() {
-        // In `6#3` (the third Friday), only the first number is a day.
-        let is_day = !field[..index].ends_with('#');
-        match letter.to_digit(10) {
-            Some(number) if is_day => {
-                named.push_str(WEEKDAYS.get(usize::try_from(number).ok()?.checked_sub(1)?)?);
-            }
-            _ => named.push(letter),
-        }
+/// Decides whether `text`, which systemd would read as `expression`, can mean anything else.
+fn read_systemd(text: &str, expression: String) -> Option<Reading> {
+    // Cron's week starts on Sunday, and `01:30:00` is 90 minutes to an Azure timer trigger.
+    let is_bare_time = text.chars().all(|letter| letter.is_ascii_digit() || letter == ':');
+    if !is_bare_time && !text.eq_ignore_ascii_case("weekly") {
+        return Some(Reading::Certain(expression));
     }
-    Some(named)
+    let hint = format!("if this is a systemd schedule, write '{expression}'");
+    is_valid(&expression).then_some(Reading::Ambiguous(hint))
 }
 
 /// Translates a `systemd.time(7)` calendar event: either a keyword such as `daily`, or the form
-/// `[WEEKDAYS] [*-MONTH-DAY] HOUR:MINUTE[:00]`.
+/// `[WEEKDAYS] [*-MONTH-DAY] [HOUR:MINUTE[:SECOND]]`.
 fn from_systemd(text: &str) -> Option<String> {
     let text = text.strip_prefix("OnCalendar=").unwrap_or(text);
     let expression = match text.to_ascii_lowercase().as_str() {
@@ -158,23 +229,36 @@ fn from_systemd(text: &str) -> Option<String> {
 }
 
 fn from_calendar_event(text: &str) -> Option<String> {
-    let parts: Vec<_> = text.split(' ').collect();
-    let is_weekday = |part: &str| part.starts_with(|letter: char| letter.is_ascii_alphabetic());
-    let (weekday, date, time) = match parts[..] {
-        [time] => ("*", "*-*-*", time),
-        [weekday, time] if is_weekday(weekday) => (weekday, "*-*-*", time),
-        [date, time] => ("*", date, time),
-        [weekday, date, time] if is_weekday(weekday) => (weekday, date, time),
-        _ => return None,
+    let is_weekdays = |part: &&str| {
+        let is_range = |item: &str| item.replace("..", "-").split('-').all(fields::is_weekday);
+        part.split(',').all(is_range)
     };
+    let mut parts = text.split(' ').peekable();
+    let weekday = parts.next_if(is_weekdays).unwrap_or("*");
+    let date = parts.next_if(|part| part.starts_with("*-")).unwrap_or("*-*-*");
+    let time = parts.next().unwrap_or("0:0");
+    if parts.next().is_some() {
+        return None;
+    }
+
     let ["*", month, day] = date.split('-').collect::<Vec<_>>()[..] else { return None };
     let (hour, minute, second) = match time.split(':').collect::<Vec<_>>()[..] {
         [hour, minute] => (hour, minute, "0"),
         [hour, minute, second] => (hour, minute, second),
         _ => return None,
     };
+    let is_numeric = |field: &&str| {
+        let is_allowed = |letter: char| letter.is_ascii_digit() || "*,./".contains(letter);
+        !field.is_empty() && field.chars().all(is_allowed)
+    };
+    if ![month, day, hour, minute, second].iter().all(is_numeric) {
+        return None;
+    }
 
-    let fields = [minute, hour, day, month, weekday].map(|field| field.replace("..", "-"));
+    // systemd requires both day fields to match.
+    let plus = if day != "*" && weekday != "*" { "+" } else { "" };
+    let weekday = format!("{plus}{weekday}");
+    let fields = [minute, hour, day, month, &weekday].map(|field| field.replace("..", "-"));
     with_second(second, fields.each_ref().map(String::as_str))
 }
 

@@ -39,6 +39,7 @@
 // times, and periods have no gaps or overlaps. All times are whole seconds since 1970.
 
 mod dialects;
+mod fields;
 mod pattern;
 #[cfg(test)]
 mod tests;
@@ -53,7 +54,7 @@ use jiff::tz::Offset;
 use proto::inspect::PeriodInfo;
 use proto::types::error::{Error, ErrorKind, Result};
 
-use self::pattern::Pattern;
+use self::pattern::{Pattern, Refusal};
 use self::zone::{Stretch, Zone};
 
 /// The years 1970 to 3999. croner does not search beyond the year 5000.
@@ -83,10 +84,15 @@ impl Schedule {
     /// - A duration in whole seconds, such as `10m`, `1h30m` or `1d`. Periods start at multiples of
     ///   the duration in the zone's local time, counted from the start of 1970. So `1d` is the same
     ///   as `@daily`, and `6h` is the same as `0 */6 * * *`.
+    /// - Another scheduler's spelling of one of these, if it has only one meaning. Examples are
+    ///   `0 22-2 * * *`, `cron(0 12 * * ? *)`, `Mon..Fri 22:30` and `TZ=Asia/Tokyo 30 4 * * *`.
+    ///   The intervals `@every 2h` and `rate(2 hours)` ignore clock changes, so they mean `2h` in
+    ///   UTC, whatever zone you give.
     ///
     /// `timezone` is the zone in which your scheduler interprets the schedule, such as
-    /// `Europe/Berlin` or `UTC`. It is required unless the schedule fires at regular intervals of
-    /// at most an hour, such as `10m` or `@hourly`, in which case it defaults to UTC.
+    /// `Europe/Berlin` or `UTC`. It is required unless `text` names the zone, or the schedule fires
+    /// at regular intervals of at most an hour, such as `10m` or `@hourly`, in which case it
+    /// defaults to UTC.
     ///
     /// This call loads the zone's rules from the host's database or the directory `$TZDIR`, and
     /// falls back to a built-in copy if they are missing there.
@@ -94,22 +100,26 @@ impl Schedule {
     /// # Errors
     ///
     /// Returns [`ErrorKind::InvalidOptions`] if the expression is in none of these forms, if it
-    /// never fires, or if the zone is unknown or missing. The error's [hint](Error::hint) suggests
-    /// a translation for the syntax of many other schedulers.
+    /// never fires, or if the zone is unknown, missing or differs from the one in `text`. If
+    /// schedulers disagree on what `text` means, the [hint](Error::hint) says what to write.
     pub fn parse(text: &str, timezone: Option<&str>) -> Result<Self> {
-        let expression = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        let pattern =
-            Pattern::parse(&expression).map_err(|error| match dialects::hint(&expression) {
-                Some(hint) => error.with_hint(hint),
-                None => error,
-            })?;
+        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let translation = dialects::translate(&text);
+        let expression = translation.expression;
+        let pattern = Pattern::parse(&expression).map_err(|Refusal { reason, hint }| {
+            Error::new(ErrorKind::InvalidOptions, format!("{text:?} is not a schedule: {reason}"))
+                .with_hint(translation.hint.unwrap_or(hint))
+        })?;
 
-        let zone = match timezone {
-            Some(name) => Zone::find(name)?,
+        let zone = match named_zone(&text, translation.zone, timezone)? {
+            // In a zone whose clocks change, one period would be longer than the interval, and so
+            // could contain two firings.
+            _ if translation.is_interval => Zone::UTC,
+            Some(zone) => zone,
             None if pattern.suits_every_zone() => Zone::UTC,
             // Don't guess, not even the host's zone: a scheduler in Berlin may start a container
             // that uses UTC. With the wrong zone, the job gets yesterday's period or is skipped.
-            None => return Err(missing_zone(&expression)),
+            None => return Err(missing_zone(&text)),
         };
         Ok(Self { expression, pattern, zone })
     }
@@ -140,7 +150,8 @@ impl Schedule {
         Self { zone, ..self }
     }
 
-    /// Returns the expression, with single spaces between its fields.
+    /// Returns the expression, with single spaces between its fields. For another scheduler's
+    /// spelling, returns the translation.
     pub fn expression(&self) -> &str {
         &self.expression
     }
@@ -245,6 +256,22 @@ impl Schedule {
             stretch.start
         }
     }
+}
+
+/// Returns the zone that the schedule `text` contains as `own`, or that was given as `option`.
+fn named_zone(text: &str, own: Option<&str>, option: Option<&str>) -> Result<Option<Zone>> {
+    let own = own.map(Zone::find).transpose()?;
+    let option = option.map(Zone::find).transpose()?;
+    if let (Some(own), Some(option)) = (&own, &option)
+        && own.name() != option.name()
+    {
+        let (own, option) = (own.name(), option.name());
+        let message = format!("the schedule {text:?} is in the time zone {own}, not {option}");
+        return Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(
+            "leave out the option timezone (--timezone in the CLI), or make them agree",
+        ));
+    }
+    Ok(own.or(option))
 }
 
 fn missing_zone(expression: &str) -> Error {

@@ -9,7 +9,6 @@ use croner::parser::CronParser;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use jiff::{Span, SpanRelativeTo, Timestamp};
-use proto::types::error::{Error, ErrorKind, Result};
 
 const MINUTE: i64 = 60;
 const HOUR: i64 = 3600;
@@ -30,13 +29,18 @@ pub(super) enum Pattern {
     Every(i64),
 }
 
+/// Why an expression is invalid. The caller adds the text that the user wrote, of which the
+/// expression may be a translation.
+pub(super) struct Refusal {
+    pub(super) reason: String,
+    pub(super) hint: String,
+}
+
 impl Pattern {
     /// Parses an expression whose fields are separated by single spaces.
-    pub(super) fn parse(text: &str) -> Result<Self> {
+    pub(super) fn parse(text: &str) -> Result<Self, Refusal> {
         let fields = text.split_whitespace().count();
-        if text.starts_with("TZ=") || text.starts_with("CRON_TZ=") {
-            Err(invalid(text, "it contains a time zone", "give the time zone as a separate option"))
-        } else if text.starts_with('@') {
+        if text.starts_with('@') {
             Self::parse_name(text)
         } else if fields == 5 {
             Self::parse_cron(text)
@@ -45,22 +49,22 @@ impl Pattern {
         } else if fields > 1 {
             // Don't guess at a sixth field. It is the second in some schedulers and the year in
             // others, and they also disagree on its position.
-            Err(invalid(text, &format!("it has {fields} fields, and cron has 5"), EXAMPLES))
+            Err(refusal(&format!("it has {fields} fields, and cron has 5"), EXAMPLES))
         } else {
-            Err(invalid(text, "it is neither a cron expression nor a duration", EXAMPLES))
+            Err(refusal("it is neither a cron expression nor a duration", EXAMPLES))
         }
     }
 
-    fn parse_name(text: &str) -> Result<Self> {
+    fn parse_name(text: &str) -> Result<Self, Refusal> {
         let hint =
             "use @hourly, @daily, @weekly, @monthly or @yearly, or a duration alone, such as 10m";
         if text.eq_ignore_ascii_case("@reboot") {
-            return Err(invalid(text, "it is an event, and has no periods", hint));
+            return Err(refusal("it is an event, and has no periods", hint));
         }
-        Self::parse_cron(text).map_err(|_| invalid(text, "it is not a known schedule name", hint))
+        Self::parse_cron(text).map_err(|_| refusal("it is not a known schedule name", hint))
     }
 
-    fn parse_cron(text: &str) -> Result<Self> {
+    fn parse_cron(text: &str) -> Result<Self, Refusal> {
         // Kubernetes and croniter accept steps such as `5/15`, which croner calls sloppy.
         let parser = CronParser::builder().sloppy_ranges(true).build();
         let Ok(cron) = parser.parse(text) else {
@@ -69,24 +73,24 @@ impl Pattern {
 
         let pattern = Self::Cron(Box::new(cron));
         if pattern.at_or_after(0).is_none() {
-            return Err(invalid(text, "it never fires", "choose a day that these months have"));
+            return Err(refusal("it never fires", "choose a day that these months have"));
         }
         Ok(pattern)
     }
 
-    fn from_duration(text: &str, span: Span) -> Result<Self> {
+    fn from_duration(text: &str, span: Span) -> Result<Self, Refusal> {
         // jiff parses `01:30:00` as 90 minutes, but the user most likely meant that time every
         // night.
         if text.contains(':') {
-            return Err(invalid(text, "it looks like a time of day", EXAMPLES));
+            return Err(refusal("it looks like a time of day", EXAMPLES));
         }
         let Ok(duration) = span.to_duration(SpanRelativeTo::days_are_24_hours()) else {
             let hint = "use @monthly, @yearly or a cron expression such as '0 0 1 */3 *'";
-            return Err(invalid(text, "months and years have no fixed length", hint));
+            return Err(refusal("months and years have no fixed length", hint));
         };
         if duration.subsec_nanos() != 0 || !(1..=MAX_DURATION).contains(&duration.as_secs()) {
             let reason = "a duration must be whole seconds, from 1s to 3660d";
-            return Err(invalid(text, reason, EXAMPLES));
+            return Err(refusal(reason, EXAMPLES));
         }
         Ok(Self::Every(duration.as_secs()))
     }
@@ -171,14 +175,13 @@ fn to_seconds(time: DateTime) -> Option<i64> {
     Some(Offset::UTC.to_timestamp(time).ok()?.as_second())
 }
 
-fn invalid(text: &str, reason: &str, hint: &str) -> Error {
-    Error::new(ErrorKind::InvalidOptions, format!("{text:?} is not a schedule: {reason}"))
-        .with_hint(hint)
+fn refusal(reason: &str, hint: &str) -> Refusal {
+    Refusal { reason: reason.to_owned(), hint: hint.to_owned() }
 }
 
 /// Returns the error for an expression that croner refuses. croner's own errors, such as "Number
 /// out of bounds", don't name the field, so we parse one field at a time to find it.
-fn invalid_field(text: &str, parser: &CronParser) -> Error {
+fn invalid_field(text: &str, parser: &CronParser) -> Refusal {
     const FIELDS: [(&str, &str); 5] = [
         ("minute", "0 to 59"),
         ("hour", "0 to 23"),
@@ -191,11 +194,10 @@ fn invalid_field(text: &str, parser: &CronParser) -> Error {
         alone[index] = field;
         if parser.parse(&alone.join(" ")).is_err() {
             let hint = format!(
-                "the {name} is {values}, or *, a list (1,3), an ascending range (1-5) or a step \
-                 (*/2)"
+                "the {name} is {values}, or *, a list (1,3), a range (1-5) or a step (*/2)"
             );
-            return invalid(text, &format!("its {name} cannot be {field:?}"), &hint);
+            return refusal(&format!("its {name} cannot be {field:?}"), &hint);
         }
     }
-    invalid(text, "it is not a cron expression", EXAMPLES)
+    refusal("it is not a cron expression", EXAMPLES)
 }

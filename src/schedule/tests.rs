@@ -312,21 +312,26 @@ fn absurd_times_are_errors() {
 fn bad_expressions_are_refused_with_the_reason() {
     for (text, reason) in [
         ("", "neither a cron expression nor a duration"),
-        ("daily", "neither a cron expression nor a duration"),
+        ("nightly", "neither a cron expression nor a duration"),
         ("10", "neither a cron expression nor a duration"),
         ("1M", "neither a cron expression nor a duration"),
         ("30 1 * *", "it has 4 fields"),
         ("0 30 1 * * *", "it has 6 fields"),
         ("60 1 * * *", "its minute cannot be \"60\""),
         ("*/0 1 * * *", "its minute cannot be"),
-        ("0 22-2 * * *", "its hour cannot be \"22-2\""),
+        ("0 24-2 * * *", "its hour cannot be \"24-2\""),
+        ("0 22-2/0 * * *", "its hour cannot be"),
+        ("0 0 28-0 * *", "its day of the month cannot be"),
+        ("0 22-2 * * 7-0", "its day of the week cannot be"),
+        ("H H * * *", "its minute cannot be"),
+        ("cron(0 25 * * ? *)", "its hour cannot be"),
         ("0 0 0 * *", "its day of the month cannot be"),
         ("0 0 1 MÄR *", "its month cannot be"),
         ("0 0 * * 8", "its day of the week cannot be"),
         ("0 0 30 2 *", "never fires"),
         ("@reboot", "is an event"),
-        ("@every 10m", "not a known schedule name"),
-        ("CRON_TZ=UTC 0 0 * * *", "contains a time zone"),
+        ("@every 10M", "not a known schedule name"),
+        ("CRON_TZ=Atlantis 0 0 * * *", "not a known time zone"),
         ("01:30:00", "time of day"),
         ("1month", "no fixed length"),
         ("0s", "whole seconds"),
@@ -382,44 +387,113 @@ fn suggestions(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn expression_of_another_scheduler_gets_the_one_to_write() {
+fn spelling_with_one_meaning_is_translated() {
     for (text, expected) in [
-        // Spring and NestJS
-        ("0 0 1 * * *", "0 1 * * *"),
-        ("30 0 4 * * *", "0 4 * * *"),
-        ("0 */5 * * * *", "*/5 * * * *"),
-        ("0 30 09 * * 1-5", "30 09 * * 1-5"),
+        // Ranges that wrap
+        ("0 22-2 * * *", "0 22-23,0-2 * * *"),
+        ("50-10 12,23-0 28-3 11-2 *", "50-59,0-10 12,23,0 28-31,1-3 11-12,1-2 *"),
+        ("0 0 * nov-feb FRI-MON", "0 0 * NOV-DEC,JAN-FEB FRI-SAT,SUN-MON"),
+        ("0 0 1-7 * +6-0", "0 0 1-7 * +6,0"),
+        ("0 0 * * 7-2", "0 0 * * 0-2"),
+        // These are the values of croniter and node-cron.
+        ("50-10/7 23-3/2 28-5/3 11-4/3 *", "50,57,4 23,1,3 28,31,3 11,2 *"),
+        ("0 0 * * 5-2/2", "0 0 * * 5,0,2"),
+        // Names
+        ("0 0 * January,Sept Monday-Thurs", "0 0 * Jan,Sep Mon-Thu"),
+        ("@every_minute", "* * * * *"),
+        ("@quarterly", "0 0 1 1,4,7,10 *"),
+        // Spring and Quartz
+        ("30 0 4 * * MON-FRI", "0 4 * * MON-FRI"),
         ("0 0 9 ? * 0", "0 9 * * 0"),
-        ("*/10 * * * * *", "10s"),
-        ("* * * * * *", "1s"),
-        // Quartz
-        ("0 0 12 * * ?", "0 12 * * *"),
+        ("0 0 22-2 * * ?", "0 22-23,0-2 * * *"),
         ("0/30 * * * * ?", "30s"),
-        ("0 15 10 ? * MON-FRI", "15 10 * * MON-FRI"),
+        ("0 15 10 ? * FRI#3", "15 10 * * FRI#3"),
         ("0 15 10 L * ? *", "15 10 L * *"),
-        ("0 15 10 ? * 2-6 *", "15 10 * * MON-FRI"),
-        ("0 15 10 ? * 6#3 *", "15 10 * * FRI#3"),
+        ("0 15 10 LW * ?", "15 10 LW * *"),
+        ("0 15 10 * * * *", "15 10 * * *"),
         // AWS
+        ("0 12 * * ? *", "0 12 * * *"),
         ("cron(0 12 * * ? *)", "0 12 * * *"),
         ("cron(0/15 8-17 ? * 1,7 *)", "0/15 8-17 * * SUN,SAT"),
-        ("0 18 ? * 6L *", "0 18 * * FRIL"),
+        ("cron(0 18 ? * 6L *)", "0 18 * * FRIL"),
+        ("cron(0 18 ? * 6-2 *)", "0 18 * * FRI-SAT,SUN-MON"),
+        ("cron(0 18 ? * 2-6/2 *)", "0 18 * * MON-FRI/2"),
         ("rate(5 minutes)", "5m"),
         ("rate(1 day)", "1d"),
         // robfig/cron
         ("@every 1h30m", "1h30m"),
-        ("CRON_TZ=Asia/Tokyo 30 4 * * *", "30 4 * * *"),
-        ("TZ=UTC 0 30 4 * * *", "30 4 * * *"),
+        ("TZ=UTC 30 4 * * *", "30 4 * * *"),
         // systemd
         ("daily", "@daily"),
-        ("weekly", "0 0 * * MON"),
-        ("OnCalendar=*-*-* 03:00:00", "00 03 * * *"),
+        ("OnCalendar=weekly", "0 0 * * MON"),
+        ("OnCalendar=03:00", "00 03 * * *"),
+        ("*-*-* 03:00:00", "00 03 * * *"),
         ("Mon..Fri 22:30", "30 22 * * Mon-Fri"),
+        ("Saturday", "0 0 * * Sat"),
+        ("Mon *-*-1..7 03:00", "00 03 1-7 * +Mon"),
         ("*-01,07-01 6:00", "00 6 01 01,07 *"),
         ("*:0/15", "0/15 * * * *"),
     ] {
-        assert_eq!(suggestions(text), [expected], "{text}");
+        let translated = schedule(text, "UTC");
+        assert_eq!(translated.to_string(), expected, "{text}");
+        assert_eq!(Schedule::from_record(expected).unwrap(), translated);
     }
     assert_days("0 0 * * FRIL", &["2024-01-26", "2024-02-23"]);
+    assert_days("0 0 * * FRI-MON", &["2024-01-01", "2024-01-05", "2024-01-06", "2024-01-07"]);
+}
+
+#[test]
+fn valid_expression_is_stored_as_written() {
+    for text in ["0 0 * * fri-sun", "0 0 * * 5-SUN", "05 0 ? jan +MON", "@midnight", "90 min"] {
+        assert_eq!(schedule(text, "UTC").to_string(), text);
+    }
+}
+
+#[test]
+fn zone_in_the_schedule_counts_and_must_agree_with_the_option() {
+    for text in
+        ["CRON_TZ=Europe/Berlin 00 03 * * *", "*-*-* 03:00:00 europe/berlin", "03:00 Europe/Berlin"]
+    {
+        for option in [None, Some(BERLIN)] {
+            assert_eq!(Schedule::parse(text, option).unwrap(), schedule("00 03 * * *", BERLIN));
+        }
+        let error = Schedule::parse(text, Some(NEW_YORK)).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidOptions);
+        assert!(error.message().contains(BERLIN) && error.message().contains(NEW_YORK), "{error}");
+    }
+}
+
+#[test]
+fn interval_of_another_scheduler_ignores_clock_changes() {
+    for text in ["@every 2h", "rate(2 hours)"] {
+        for zone in [None, Some(BERLIN)] {
+            assert_eq!(Schedule::parse(text, zone).unwrap(), schedule("2h", "UTC"));
+        }
+        assert!(Schedule::parse(text, Some("Atlantis")).is_err());
+    }
+}
+
+#[test]
+fn spelling_with_several_meanings_gets_the_one_to_write() {
+    for (text, expected) in [
+        // The sixth field may be the second or the year.
+        ("0 0 1 * * *", "0 1 * * *"),
+        ("30 0 4 * * *", "0 4 * * *"),
+        ("0 */5 * * * *", "*/5 * * * *"),
+        ("0 30 09 * * 1-5", "30 09 * * 1-5"),
+        ("*/10 * * * * *", "10s"),
+        ("* * * * * *", "1s"),
+        ("TZ=UTC 0 30 4 * * *", "30 4 * * *"),
+        // Day 1 may be Sunday or Monday.
+        ("0 15 10 ? * 2-6 *", "15 10 * * MON-FRI"),
+        ("0 15 10 ? * 6#3 *", "15 10 * * FRI#3"),
+        ("0 18 ? * 6L *", "0 18 * * FRIL"),
+        ("weekly", "0 0 * * MON"),
+        // This may be a time of day or a duration.
+        ("01:30:00", "30 01 * * *"),
+    ] {
+        assert_eq!(suggestions(text), [expected], "{text}");
+    }
 
     // Spring and Quartz both accept this, but number the days differently.
     assert_eq!(suggestions("0 0 9 ? * 2"), ["0 9 * * 2", "0 9 * * MON"]);
@@ -433,7 +507,6 @@ fn expression_without_a_certain_translation_gets_none() {
         "0 0 9 ? * L",
         "0 0 9 L-2 * ?",
         "0 0 9 ? * 0 *",
-        "0 0 9 * * 2 *",
         "0 0 9 * * ? 2030",
         "cron(0 9 * * ? 2030)",
         "*/7 * * * * *",
@@ -445,10 +518,11 @@ fn expression_without_a_certain_translation_gets_none() {
         "@every 500ms",
         "rate(1 month)",
         "CRON_TZ=Atlantis 0 3 * * *",
-        "Mon *-*-1..7 03:00",
+        "cron(0 9 * * *)",
         "2030-01-01 03:00",
         "*-02~03 03:00",
-        "03:00 Europe/Berlin",
+        "*-*-* 03:00 Berlin",
+        "*-*-* 03:00 && job",
     ] {
         assert_eq!(suggestions(text), [""; 0], "{text}");
     }
