@@ -56,8 +56,8 @@ pub fn escape(text: impl AsRef<[u8]>) -> Result<String> {
     let mut part = String::new();
     for (index, &byte) in bytes.iter().enumerate() {
         let stays = match byte {
-            // A part can't start or end with a dot. Before a slash, it also can't end in `.lock`,
-            // the suffix of record keys.
+            // A part can't be `.leaselock` or end with a dot. Before a slash, it also can't end in
+            // `.lock`, the suffix of record keys.
             b'.' => index > 0 && !matches!(&bytes[index..], b"." | b".lock"),
             b'-' | b'_' | b'@' => true,
             _ => byte.is_ascii_alphanumeric(),

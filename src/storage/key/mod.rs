@@ -16,6 +16,7 @@
 //!
 //! [`escape`] turns any text into a valid segment.
 
+mod emoji;
 pub(crate) mod escape;
 #[cfg(test)]
 mod vectors;
@@ -43,8 +44,8 @@ const MAX_SEGMENT_BYTES: usize = 255 - ".lock#".len();
 /// any [escaped](crate::escape) text.
 const MAX_PREFIX_BYTES: usize = 256;
 const MAX_PREFIX_SEGMENTS: usize = 32;
-/// The folder for the library's own objects, such as tickets and probes. Names can't start with a
-/// dot, so it never contains a lock.
+/// The folder for the library's own objects, such as tickets and probes. A name's leading dots
+/// are [encoded](encode), so it never contains a lock.
 pub(super) const SCRATCH: &str = ".leaselock";
 /// Name prefixes of scratch objects: for the store check, the two-host check, and time probes.
 const SCRATCH_NAMES: [&str; 3] = ["check-", "meet-", "time-"];
@@ -91,9 +92,25 @@ pub fn key_of(kind: Kind, prefix: &Path, name: &str) -> Result<Path> {
 
     let file = format!("{name}{RECORD_SUFFIX}");
 
-    // `PathPart::from` percent-encodes. The prefix is already encoded, so don't encode it again.
-    let below_prefix = file.split('/').map(PathPart::from);
-    Ok(prefix.parts().chain(below_prefix).collect())
+    // The prefix is already encoded, so don't encode it again.
+    let below_prefix = encode(&file);
+    Ok(prefix.parts().chain(below_prefix.parts()).collect())
+}
+
+/// Percent-encodes a name, or the start of one, and drops any empty segments.
+///
+/// A segment's leading dots are encoded too. Stores and file systems reserve such keys, as in
+/// `.well-known/acme-challenge` and `.snapshot`. Users may also have objects or nested stores
+/// there, which must not be taken for this store's locks.
+pub(super) fn encode(name: &str) -> Path {
+    let segments = name.split('/').filter(|segment| !segment.is_empty());
+    let encoded: Vec<_> = segments.map(encode_segment).collect();
+    Path::parse(encoded.join("/")).expect("encoding leaves nothing that a path refuses")
+}
+
+fn encode_segment(segment: &str) -> String {
+    let rest = segment.trim_start_matches('.');
+    "%2E".repeat(segment.len() - rest.len()) + PathPart::from(rest).as_ref()
 }
 
 /// Rejects a prefix that some store would alter, that looks like a different prefix, or that leaves
@@ -274,7 +291,7 @@ fn prefix_fault(prefix: &Path) -> Option<String> {
 /// Returns why a key derived from `name` would be too long or too deep, or `None` if all of them
 /// fit.
 fn size_fault(prefix: &Path, name: &str) -> Option<String> {
-    let encoded_bytes = |segment: &str| PathPart::from(segment).as_ref().len();
+    let encoded_bytes = |segment: &str| encode_segment(segment).len();
     let (prefix_bytes, condition) = match prefix.as_ref().len() {
         0 => (0, ""),
         bytes => (bytes + "/".len(), " below this store's prefix"),
@@ -333,15 +350,15 @@ fn segment_fault(segment: &str) -> Option<String> {
     if let Some(fault) = look_alike_fault(segment) {
         return Some(fault);
     }
-    // This also keeps users out of `SCRATCH`.
-    if segment.starts_with('.') {
-        return Some(format!(
-            "the part {segment:?} begins with a dot; \".\", \"..\" and hidden names are not \
-             portable between stores"
-        ));
+    if segment == SCRATCH {
+        return Some(format!("the part {SCRATCH:?} is reserved for the library's own objects"));
+    }
+    // Encoding would make these safe, but they look like a relative path or a missing value.
+    if segment.chars().all(|character| character == '.') {
+        return Some(format!("the part {segment:?} has nothing but dots"));
     }
     // The store sees only the encoded form, in which a backslash is harmless.
-    changed_by_azure(PathPart::from(segment).as_ref())
+    changed_by_azure(&encode_segment(segment))
 }
 
 /// Returns how Azure would alter this key segment, or `None` if it wouldn't.
@@ -371,10 +388,13 @@ fn look_alike_fault(segment: &str) -> Option<String> {
 /// their users wouldn't exclude each other (hazard H49).
 fn look_alike(text: &str) -> Option<&'static str> {
     let is_unusual_space = |character: char| character.is_whitespace() && character != ' ';
+    let is_hidden = |(index, character): (usize, char)| {
+        is_invisible(character) && !emoji::is_inside_emoji(text, index)
+    };
 
     if text.trim() != text {
         Some("leading or trailing whitespace")
-    } else if text.chars().any(|character| is_invisible(character) || is_unusual_space(character)) {
+    } else if text.char_indices().any(is_hidden) || text.contains(is_unusual_space) {
         Some("an invisible character or an unusual space")
     } else if !unicode_normalization::is_nfc(text) {
         // For example, `é` can be a single character, or `e` plus a combining accent.
@@ -441,6 +461,8 @@ mod tests {
             "with space",
             "a%2Fb",
             "~x",
+            ".lock",
+            "..a/.b",
             "a\\b",
             "q?*[]{}|<>^`\"",
         ];
@@ -462,7 +484,7 @@ mod tests {
             ("..", "dot"),
             ("a/../b", "dot"),
             ("./a", "dot"),
-            (".leaselock/x", "dot"),
+            (".leaselock/x", "reserved"),
             ("a\nb", "control"),
             ("a\0b", "control"),
             (long.as_str(), "513 bytes"),
@@ -498,6 +520,13 @@ mod tests {
         let name = |key| record_name(&Path::default(), &Path::parse(key).unwrap());
         assert!(name("a.lock").is_some());
         assert_eq!(name("%61.lock"), None);
+    }
+
+    #[test]
+    fn keys_with_a_leading_dot_stay_free_for_other_uses() {
+        for key in [".terraform.lock", ".nested/a.lock", "a/.snapshot/b.lock"] {
+            assert!(!is_reserved(&Path::default(), &Path::from(key)), "{key}");
+        }
     }
 
     #[test]
