@@ -160,7 +160,7 @@ impl Store {
     /// A name consists of segments separated by `/`. The first use of the lock fails if any kind of
     /// store would alter or reject the name, for example if:
     ///
-    /// - A segment starts or ends with a dot.
+    /// - A segment ends with a dot.
     /// - The name and the store's prefix together exceed 489 bytes, counting each non-ASCII byte as
     ///   three.
     ///

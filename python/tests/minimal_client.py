@@ -31,7 +31,8 @@ def key_of(name):
     """Returns the object key for the lock `name`, relative to the prefix."""
     encoded = ""
     for byte in name.encode():
-        stays = byte < 128 and chr(byte) not in '"#%*<>?[\\]^`{|}~'
+        is_leading_dot = chr(byte) == "." and not encoded.rpartition("/")[2].replace("%2E", "")
+        stays = byte < 128 and not is_leading_dot and chr(byte) not in '"#%*<>?[\\]^`{|}~'
         encoded += chr(byte) if stays else f"%{byte:02X}"
     return f"{encoded}.lock"
 

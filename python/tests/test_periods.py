@@ -200,7 +200,7 @@ def test_run_without_a_schedule_has_no_period(store):
         ("@daily", "Europe/Atlantis", "Atlantis"),
         ("@daily", None, "needs a time zone"),
         (timedelta(hours=6), None, "the time zone of the scheduler"),
-        ("rate(5 minutes)", "UTC", "write '5m'"),
+        ("weekly", "UTC", "write '0 0 "),
     ],
 )
 def test_wrong_schedule_is_refused_at_once(store, schedule, zone, message):

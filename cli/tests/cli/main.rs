@@ -90,6 +90,7 @@ mod tables;
 mod terminal;
 mod tree;
 mod unread_log;
+mod values;
 mod waiting;
 mod work_page;
 mod wrappers;

@@ -101,6 +101,16 @@ fn deletes_record(request: &RequestView) -> bool {
 
 #[test]
 #[ignore = "needs an emulator and the feature test-clock"]
+fn names_with_a_leading_dot_or_an_emoji_are_pruned() {
+    let store = OldStore::with_locks(Backend::Ministack, &[".a/.1", ".a/⚙\u{fe0f}", ".b/1"]);
+
+    assert_code(&finish(&mut store.prune(&[".a/"])), 0);
+
+    assert_eq!(store.locks(), [".b/1"]);
+}
+
+#[test]
+#[ignore = "needs an emulator and the feature test-clock"]
 fn report_says_what_was_deleted_and_why_the_rest_was_kept() {
     let store = OldStore::with_locks(Backend::Ministack, &["a/1", "a/2", "b/1"]);
     store.succeed(&["run", "--once", "--retention=1d", "a/expired", "--", "true"]);

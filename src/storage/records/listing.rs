@@ -5,7 +5,7 @@ use std::future::ready;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectMeta;
-use object_store::path::{Path, PathPart};
+use object_store::path::Path;
 use proto::types::error::Result;
 use proto::types::time::WallTime;
 
@@ -37,13 +37,15 @@ pub(super) fn list(
 ) -> BoxStream<'static, Result<ListedRecord>> {
     // Names are encoded byte by byte, so a prefix of a name maps to a prefix of its key.
     let (folder, start) = prefix.rsplit_once('/').unwrap_or(("", prefix));
-    let folder = Path::from(folder);
+    let folder = key::encode(folder);
     if let Err(error) = key::check_unchanged(&folder) {
         return stream::once(ready(Err(error))).boxed();
     }
     let root = transport.prefix().clone();
     let folder: Path = root.parts().chain(folder.parts()).collect();
-    let objects = transport.list_matching(&folder, &PathPart::from(start), OnOutage::Retry);
+    let start = key::encode(start);
+    let start = start.parts().next().unwrap_or_default();
+    let objects = transport.list_matching(&folder, &start, OnOutage::Retry);
 
     let prefix = prefix.to_owned();
     let records = objects.try_filter_map(move |object| {

@@ -101,7 +101,7 @@ async fn invalid_names_and_options_write_nothing() {
     let store = leaselock::open(url).await.expect("opens");
     let before = entries(directory.path());
     for name in
-        ["", "..", "a/../b", "a//b", "/a", "a/", "a\nb", "a\0b", ".hidden", &"x".repeat(513)]
+        ["", "..", "a/../b", "a//b", "/a", "a/", "a\nb", "a\0b", ".leaselock", &"x".repeat(513)]
     {
         let error = store.lock(name).acquire().await.expect_err(name);
         assert_eq!(error.kind(), ErrorKind::InvalidName, "{name:?}: {error:?}");

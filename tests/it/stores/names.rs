@@ -186,8 +186,9 @@ async fn longest_deepest_and_oddest_names_work_in_a_queue(test_store: TestStore)
     let long = format!("{}/", "語".repeat(27)).repeat(4);
     let wide = "w".repeat(600);
     let deep = "d/".repeat(300);
+    let workflow = ".NET/..a/⚙\u{fe0f} 👩\u{200d}💻";
 
-    for text in [&long, &wide, &deep, "a b+c&d=e/\\\"#%2F*<>?[]^`{|}~:;@,$!'()"] {
+    for text in [&long, &wide, &deep, workflow, "a b+c&d=e/\\\"#%2F*<>?[]^`{|}~:;@,$!'()"] {
         let name = longest_name(&prefix, text);
         let guard = store.lock(name).acquire().await.expect(name);
         let waiter = with_longest_ticket(&other, name);

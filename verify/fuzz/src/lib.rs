@@ -149,7 +149,7 @@ pub fn lock_name(input: &[u8]) {
             key.prefix_match(&prefix).expect("the key is below the prefix").collect();
         assert_eq!(below.len(), name.split('/').count());
         for part in &below {
-            // A leading dot is reserved for scratch objects, hidden files and `..`.
+            // A leading dot is encoded, to keep clear of scratch objects, hidden files and `..`.
             assert!(!part.as_ref().is_empty() && !part.as_ref().starts_with('.'), "{key}");
         }
         assert!(key.as_ref().ends_with(".lock"));

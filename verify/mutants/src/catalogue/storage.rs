@@ -1,7 +1,7 @@
 //! Mutants of the code that reads and writes records, and faults in the store itself.
 
 use super::Mutant;
-use crate::check::Check::{FaultyStore, Rust, Simulation};
+use crate::check::Check::{FaultyStore, Rust, Simulation, Unit};
 use crate::edit::{insert, replace};
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -219,5 +219,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "real.as_os_str() != key.as_ref()",
             "false",
         )],
+    },
+    Mutant {
+        name: "leading-dot-not-encoded",
+        mistake: "a name that begins with a dot gets a key that a store or its user has reserved",
+        caught_by: Unit(
+            "src/lib.rs",
+            "storage::key::tests::keys_with_a_leading_dot_stay_free_for_other_uses",
+        ),
+        edits: &[replace("src/storage/key/mod.rs", r#""%2E".repeat"#, r#"".".repeat"#)],
     },
 ];
