@@ -15,6 +15,7 @@ use std::process::{Child, Command, Stdio};
 
 use futures::future::{BoxFuture, FutureExt};
 use leaselock::inspect::HolderInfo;
+use leaselock::text_file;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -48,14 +49,13 @@ pub(crate) fn callback(command: &str) -> impl Fn(HolderInfo) -> BoxFuture<'stati
     move |holder| is_gone(command.clone(), holder).boxed()
 }
 
-/// Returns whether the check printed exactly `gone`, with or without a newline, and exited with 0.
+/// Returns whether the check printed exactly `gone`, with or without a line ending, and exited with 0.
 ///
 /// We need both: a mistake such as `! missing-program` also exits with 0, and a check may fail
-/// after printing `gone`. Each of the two patterns ends with the newline and exit code that the
-/// wrapper appends.
+/// after printing `gone`.
 async fn is_gone(command: String, holder: HolderInfo) -> bool {
     match output_and_code(&command, &holder).await {
-        Ok(answer) => matches!(&answer[..], b"gone\n0" | b"gone\n\n0"),
+        Ok(answer) => answer.strip_suffix(b"\n0").is_some_and(says_gone),
         Err(error) => {
             // Treat the holder as alive, and wait for it to release or expire. Tell the user why
             // the option had no effect.
@@ -63,6 +63,10 @@ async fn is_gone(command: String, holder: HolderInfo) -> bool {
             false
         }
     }
+}
+
+fn says_gone(output: &[u8]) -> bool {
+    text_file::read(output, MAX_OUTPUT).is_ok_and(|text| text.lines().eq(["gone"]))
 }
 
 /// Runs the check, and returns what [`WRAPPER`] prints. Dropping the future kills the check.

@@ -8,12 +8,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use etcetera::BaseStrategy;
 use leaselock::text::{operand, quoted};
+use leaselock::text_file;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -156,12 +156,8 @@ impl ConfigFile {
             }
         };
 
-        // Read one byte past the limit, to detect a file that is too large.
         let metadata = file.metadata().map_err(unreadable)?;
-        let text = io::read_to_string(file.take(MAX_SIZE + 1)).map_err(unreadable)?;
-        if text.len() as u64 > MAX_SIZE {
-            return Err(unreadable(io::Error::other("it is larger than 64 KiB")));
-        }
+        let text = text_file::read(file, MAX_SIZE).map_err(unreadable)?;
 
         // A pipe's mode, as in `--config <(…)`, says nothing about who can see its contents.
         let is_readable_by_others =

@@ -11,7 +11,12 @@ use encoding_rs_io::DecodeReaderBytesBuilder;
 ///
 /// All other bytes pass through, and the caller must validate them. If the decoder replaced invalid
 /// bytes instead, the Latin-1 words `Köln` and `Käln` would become the same text.
+///
+/// The first read waits until `source` has delivered three bytes or has ended.
 pub fn decode(source: impl Read) -> impl Read {
+    // The decoder reads again after the end of a short input. `chain` remembers the end, or a
+    // terminal would need a second Ctrl-D.
+    let source = source.chain(io::empty());
     DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(source)
 }
 
@@ -21,9 +26,12 @@ pub fn decode(source: impl Read) -> impl Read {
 /// Fails with [`ErrorKind::FileTooLarge`] as soon as the text exceeds `limit` bytes.
 pub fn read_unvalidated(source: impl Read, limit: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let length = decode(source).take(limit + 1).read_to_end(&mut bytes)?;
+    let length = decode(source).take(limit.saturating_add(1)).read_to_end(&mut bytes)?;
     if length as u64 > limit {
-        let cause = format!("it is larger than the limit of {} KiB", limit / 1024);
+        let cause = match limit / 1024 {
+            kib @ ..1024 => format!("it is larger than {kib} KiB"),
+            kib => format!("it is larger than {} MiB", kib / 1024),
+        };
         return Err(io::Error::new(ErrorKind::FileTooLarge, cause));
     }
     Ok(bytes)
@@ -47,6 +55,11 @@ pub fn read(source: impl Read, limit: u64) -> io::Result<String> {
         }
     }
     Ok(text)
+}
+
+/// Returns a value without the mark and line ending that it keeps from a file, as in `"$(cat id)"`.
+pub fn trim(value: &str) -> &str {
+    value.trim_start_matches('\u{feff}').trim_ascii()
 }
 
 #[cfg(test)]
@@ -73,6 +86,18 @@ mod tests {
         for bytes in [b"K\xf6ln".to_vec(), marked_latin_1, utf16("Bonn", u16::to_le_bytes)] {
             assert_eq!(read(&bytes[..], 1024).unwrap_err().kind(), ErrorKind::InvalidData);
         }
+    }
+
+    #[test]
+    fn short_input_is_not_read_beyond_its_end() {
+        /// Like a terminal, can deliver more after reporting an end.
+        struct Terminal(std::vec::IntoIter<&'static str>);
+        impl Read for Terminal {
+            fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+                self.0.next().unwrap_or_default().as_bytes().read(buffer)
+            }
+        }
+        assert_eq!(read(Terminal(vec!["a\n", "", "b\n"].into_iter()), 1024).unwrap(), "a\n");
     }
 
     #[test]

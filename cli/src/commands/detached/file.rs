@@ -8,11 +8,11 @@
 //! [`untrusted_store_reason`]).
 
 use std::fs;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use leaselock::{FencingToken, HolderId};
+use leaselock::{FencingToken, HolderId, text_file};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 use url::Url;
@@ -69,7 +69,7 @@ impl Handle {
             Err(OpenError::Unreadable(error)) => return Err(unreadable(error)),
             Err(OpenError::Untrusted(fault)) => return Err(refuse(&fault)),
         };
-        let text = io::read_to_string(file.take(MAX_SIZE)).map_err(unreadable)?;
+        let text = text_file::read(file, MAX_SIZE).map_err(unreadable)?;
         let handle = Self::parse(&text).map_err(|fault| {
             let message = format!("{} is not a handle: {}", shown(path), format::printable(&fault));
             CliError::new(exit::CONFIGURATION, message)

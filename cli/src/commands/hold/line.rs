@@ -6,6 +6,10 @@
 //! did, no success would be recorded and the next caller would repeat the work. Instead, a result
 //! that we can't store is recorded as missing.
 
+use std::io;
+
+use leaselock::text_file;
+
 /// The work's result as text, or the reason why it can't be stored.
 pub(super) type WorkResult = Result<String, String>;
 
@@ -73,8 +77,11 @@ fn split_word(line: &[u8]) -> (&[u8], &[u8]) {
 }
 
 /// Decodes the text after `finish`. The library validates it as JSON and stores it as written.
+///
+/// The text may begin with a byte order mark, as in `echo "finish $(cat result.json)"`.
 fn decode_result(json: &[u8]) -> WorkResult {
-    String::from_utf8(json.to_vec()).map_err(|error| format!("the result is not JSON: {error}"))
+    io::read_to_string(text_file::decode(json))
+        .map_err(|error| format!("the result is not JSON: {error}"))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::thread;
 use std::time::Duration;
 
+use leaselock::text_file;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
@@ -96,7 +97,7 @@ fn print_events(events: &mut mpsc::UnboundedReceiver<String>) {
 /// The return value is ignored. Returning closes the channel, so `next_line` treats an error the
 /// same as EOF.
 fn read_lines(lines: &mpsc::Sender<Line>) -> io::Result<()> {
-    let mut input = BufReader::new(Input);
+    let mut input = BufReader::new(decoded_input()?);
     loop {
         let mut text = Vec::new();
         input.by_ref().take(MAX_LINE_LENGTH).read_until(b'\n', &mut text)?;
@@ -108,6 +109,8 @@ fn read_lines(lines: &mpsc::Sender<Line>) -> io::Result<()> {
         // No newline means either EOF or an overlong line. Discard the rest of an overlong line, so
         // that it isn't parsed as a separate one.
         let discarded = if text.ends_with(b"\n") { 0 } else { input.skip_until(b'\n')? };
+        // A program that encodes each line separately puts a byte order mark before each.
+        let text = text_file::read_unvalidated(&text[..], u64::MAX)?;
         let line = if discarded > 0 {
             Line::parse_truncated(&text)
         } else if text.trim_ascii().is_empty() {
@@ -117,6 +120,17 @@ fn read_lines(lines: &mpsc::Sender<Line>) -> io::Result<()> {
         };
         lines.blocking_send(line).map_err(io::Error::other)?;
     }
+}
+
+/// Returns [`Input`] as text, without ever holding back a complete line.
+fn decoded_input() -> io::Result<Box<dyn Read>> {
+    // `chain` remembers an early end, or a terminal would need a second Ctrl-D.
+    let mut input = BufReader::new(Input.chain(io::empty()));
+    let mut start = Vec::new();
+    let length = input.by_ref().take(3).read_until(b'\n', &mut start)?;
+    let whole = io::Cursor::new(start).chain(input);
+    // The decoder would wait for a third byte. A shorter line has no room for a byte order mark.
+    Ok(if length < 3 { Box::new(whole) } else { Box::new(text_file::decode(whole)) })
 }
 
 /// Reads stdin, but also reports EOF once stdout has no reader. At that point we can't tell the
