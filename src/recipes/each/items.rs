@@ -52,33 +52,71 @@ impl fmt::Debug for Items {
 }
 
 impl Items {
+    /// The most items in a list, counting duplicates, so that an endless source is refused.
+    pub const MAX_COUNT: usize = 5_000_000;
+    /// The most bytes in all items together, counting duplicates.
+    pub const MAX_TOTAL_BYTES: usize = 256 << 20;
+    /// The most bytes in one item.
+    pub const MAX_ITEM_BYTES: usize = 1 << 20;
+
     /// Prepares a list. An item can be any non-empty string, and duplicates count once.
     ///
     /// # Errors
-    /// [`InvalidName`](ErrorKind::InvalidName): an item is empty.
-    ///
-    /// # Panics
-    /// Panics if there are more than 2³² distinct items, or if an item is larger than 4 GiB.
+    /// - [`InvalidName`](ErrorKind::InvalidName): an item is empty or too long.
+    /// - Any error from [`check_size`](Self::check_size).
     pub fn new(items: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self> {
+        Self::try_new(items.into_iter().map(Ok))
+    }
+
+    /// Like [`new`](Self::new), but for a source that can fail.
+    ///
+    /// # Errors
+    /// The source's first error, or any error from [`new`](Self::new).
+    pub fn try_new<E: From<Error>>(
+        items: impl IntoIterator<Item = Result<impl AsRef<str>, E>>,
+    ) -> Result<Self, E> {
         let mut texts = String::new();
         let mut entries = Vec::new();
-        for (position, text) in items.into_iter().enumerate() {
+        for text in items {
+            let text = text?;
             let text = text.as_ref();
-            if text.is_empty() {
-                let message = format!("item {} of the batch is empty", position + 1);
-                return Err(Error::new(ErrorKind::InvalidName, message)
-                    .with_hint("leave empty lines and missing values out of the list"));
-            }
-            let length = u32::try_from(text.len()).expect("an item has less than 4 GiB");
-            entries.push(Entry { digest: digest_of(&escape(text)?), start: texts.len(), length });
+            let number = entries.len() + 1;
+            check_item(text, number)?;
+            Self::check_size(number, texts.len() + text.len())?;
+
+            // The digests are computed later, so that a list over the limits is refused quickly.
+            entries.push(Entry { digest: [0; 12], start: texts.len(), length: text.len() as u32 });
             texts.push_str(text);
         }
         Ok(Self::from_entries(texts, entries))
     }
 
+    /// Checks that a list may have `count` items with a total of `bytes`.
+    ///
+    /// # Errors
+    /// [`InvalidOptions`](ErrorKind::InvalidOptions): either is over its limit.
+    pub fn check_size(count: usize, bytes: usize) -> Result<()> {
+        let message = if count > Self::MAX_COUNT {
+            format!("the list has more than {} items", Self::MAX_COUNT)
+        } else if bytes > Self::MAX_TOTAL_BYTES {
+            format!("the list is larger than {} MiB", Self::MAX_TOTAL_BYTES >> 20)
+        } else {
+            return Ok(());
+        };
+        Err(Error::new(ErrorKind::InvalidOptions, message)
+            .with_hint("check that the list ends, or split it among several prefixes"))
+    }
+
     /// The non-generic part of [`new`](Self::new), split out so that it isn't compiled in the
     /// user's crate.
-    fn from_entries(texts: String, mut entries: Vec<Entry>) -> Self {
+    fn from_entries(mut texts: String, mut entries: Vec<Entry>) -> Self {
+        // Growing by doubling may have reserved twice the memory that the list needs.
+        texts.shrink_to_fit();
+        entries.shrink_to_fit();
+        for entry in &mut entries {
+            entry.digest = digest_of(&escape(entry.text_in(&texts)).expect("no item is empty"));
+        }
+
         // Deduplicate by sorting in place. A set of the items would use more memory than the list.
         entries.sort_unstable_by_key(|entry| (entry.digest, entry.start));
         entries.dedup_by(|later, first| later.text_in(&texts) == first.text_in(&texts));
@@ -133,6 +171,22 @@ impl Items {
     pub(super) fn id(&self) -> &str {
         &self.0.id
     }
+}
+
+/// Validates the item at the 1-based position `number`.
+fn check_item(text: &str, number: usize) -> Result<()> {
+    if text.is_empty() {
+        let message = format!("item {number} of the batch is empty");
+        return Err(Error::new(ErrorKind::InvalidName, message)
+            .with_hint("leave empty lines and missing values out of the list"));
+    }
+    if text.len() > Items::MAX_ITEM_BYTES {
+        let limit = Items::MAX_ITEM_BYTES >> 20;
+        let message = format!("item {number} of the batch is larger than {limit} MiB");
+        return Err(Error::new(ErrorKind::InvalidName, message)
+            .with_hint("list the ids of your items, and look them up in the work"));
+    }
+    Ok(())
 }
 
 fn digest_of(escaped: &str) -> Digest {
