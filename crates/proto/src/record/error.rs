@@ -51,6 +51,10 @@ impl RecordError {
         if self.is_other_place() {
             "use the same store URL and the same name everywhere, so that all processes agree on \
              where the prefix ends and the name begins"
+        } else if self.is_oversized() {
+            "the object is too large for a record, so do not break the lock: if it is another \
+             program's file, use another lock name or prefix; otherwise update leaselock on this \
+             host, because a newer version may be holding the lock"
         } else if self.may_be_newer {
             "update leaselock on this host, and do not break the lock: a newer version may have \
              written the record, and may be holding it"
@@ -67,6 +71,12 @@ impl RecordError {
     pub fn oversized(size: impl Display, limit: usize) -> Self {
         Self { may_be_newer: true, ..Self::new("", too_large(size, limit)) }
     }
+
+    /// Whether this error is [`oversized`](Self::oversized). Every other sign of a newer version
+    /// is in a field, and so has a path.
+    fn is_oversized(&self) -> bool {
+        self.may_be_newer && self.path.is_empty()
+    }
 }
 
 pub(super) fn too_large(size: impl Display, limit: usize) -> String {
@@ -79,4 +89,18 @@ pub(super) fn unexpected(expected: &str, found: impl Display) -> String {
 
 pub(super) fn out_of_range(found: impl Display, range: &str) -> String {
     format!("{found} is out of range ({range})")
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::record::Record;
+
+    #[test]
+    fn large_foreign_file_is_protected_but_not_blamed_on_a_newer_version_alone() {
+        let large = Record::decode("id,city\n".repeat(250_000).as_bytes()).unwrap_err();
+        let newer = Record::decode(br#"{"format": 99}"#).unwrap_err();
+
+        assert!(large.may_be_newer && newer.may_be_newer);
+        assert_ne!(large.hint(), newer.hint());
+    }
 }
