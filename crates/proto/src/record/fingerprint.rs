@@ -18,7 +18,58 @@ use sha2::{Digest, Sha256};
 /// Maximum nesting depth of arrays and objects. Bounds the recursion on untrusted requests.
 const MAX_DEPTH: usize = 128;
 
-/// Returns the fingerprint of text or bytes.
+/// The digests that identify a caller's request.
+#[derive(Clone, Debug)]
+pub struct Fingerprint {
+    digest: String,
+    /// For text that begins with a byte order mark, the digest with that mark. Format 1 allows a
+    /// record to have either.
+    digest_with_mark: Option<String>,
+}
+
+impl Fingerprint {
+    /// Returns the fingerprint of text or bytes.
+    ///
+    /// A byte order mark belongs to the file that the text came from, and not to the request. The
+    /// bytes aren't decoded any further, because that could make two binary requests equal.
+    pub fn of_text(request: &[u8]) -> Self {
+        match str::from_utf8(request).ok().and_then(|text| text.strip_prefix('\u{feff}')) {
+            Some(text) => {
+                Self { digest: of_text(text.as_bytes()), digest_with_mark: Some(of_text(request)) }
+            }
+            None => Self { digest: of_text(request), digest_with_mark: None },
+        }
+    }
+
+    /// Returns the fingerprint of a serialisable value.
+    ///
+    /// A string is treated as its contents, without quotes, so it has the same fingerprint whether
+    /// it's passed as text or as a value.
+    ///
+    /// # Errors
+    /// Fails if the value can't be serialised as JSON.
+    pub fn of_value<T: Serialize + ?Sized>(request: &T) -> serde_json::Result<Self> {
+        let json = serde_json::value::to_raw_value(request)?;
+        if let Ok(text) = serde_json::from_str::<String>(json.get()) {
+            return Ok(Self::of_text(text.as_bytes()));
+        }
+        let canonical = canonical(&json, MAX_DEPTH);
+        let digest = sha256_hex(canonical.as_deref().unwrap_or(json.get()).as_bytes());
+        Ok(Self { digest, digest_with_mark: None })
+    }
+
+    /// Returns the digest to store with a result.
+    pub fn into_digest(self) -> String {
+        self.digest
+    }
+
+    /// Returns whether the digest `stored` belongs to the same request.
+    pub fn matches(&self, stored: &str) -> bool {
+        self.digest == stored || self.digest_with_mark.as_deref() == Some(stored)
+    }
+}
+
+/// Returns the digest of text or bytes.
 ///
 /// Only JSON objects and arrays are canonicalised. Other text may be valid JSON by coincidence: the
 /// versions `1.1` and `1.10` must not be treated as the same number.
@@ -30,22 +81,6 @@ pub fn of_text(request: &[u8]) -> String {
         },
         _ => sha256_hex(request),
     }
-}
-
-/// Returns the fingerprint of a serialisable value.
-///
-/// A string is treated as its contents, without quotes, so it has the same fingerprint whether it's
-/// passed as text or as a value.
-///
-/// # Errors
-/// Fails if the value can't be serialised as JSON.
-pub fn of_value<T: Serialize + ?Sized>(request: &T) -> serde_json::Result<String> {
-    let json = serde_json::value::to_raw_value(request)?;
-    if let Ok(text) = serde_json::from_str::<String>(json.get()) {
-        return Ok(of_text(text.as_bytes()));
-    }
-    let canonical = canonical(&json, MAX_DEPTH);
-    Ok(sha256_hex(canonical.as_deref().unwrap_or(json.get()).as_bytes()))
 }
 
 /// Returns the canonical form of `json`, or `None` if it has none because it:
@@ -151,6 +186,24 @@ mod tests {
             ("1.10", "1.1"),
         ] {
             assert_ne!(of_text(one.as_bytes()), of_text(other.as_bytes()), "{one}");
+        }
+    }
+
+    #[test]
+    fn marked_text_matches_a_digest_with_or_without_the_mark() {
+        let text = "\u{feff}{ \"cents\": 5 }";
+        for marked in [Fingerprint::of_text(text.as_bytes()), Fingerprint::of_value(text).unwrap()]
+        {
+            assert!(marked.matches(&sha256_hex(text.as_bytes())));
+            assert!(!marked.matches(&of_text(br#"{"cents":6}"#)));
+            assert_eq!(marked.into_digest(), of_text(br#"{"cents":5}"#));
+        }
+    }
+
+    #[test]
+    fn binary_request_is_digested_as_it_is() {
+        for bytes in [&b"\xef\xbb\xbf\xff"[..], b"\xff\xfe\x00\xd8"] {
+            assert_eq!(Fingerprint::of_text(bytes).into_digest(), sha256_hex(bytes));
         }
     }
 
