@@ -27,7 +27,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use proto::machine::{Snapshot, Wait};
-use proto::record::{Kind, OnceResult, fingerprint};
+use proto::record::fingerprint::Fingerprint;
+use proto::record::{Kind, OnceResult};
 use proto::types::error::{Error, ErrorKind, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -105,8 +106,7 @@ pub const JOBS_FOLDER: &str = "=jobs/";
 pub struct Once {
     target: LockTarget,
     retention: Option<Duration>,
-    /// The digest of the caller's fingerprint.
-    fingerprint: Option<String>,
+    fingerprint: Option<Fingerprint>,
     is_key_trusted: bool,
     record_timeout: Duration,
     limits: AttemptLimits,
@@ -384,7 +384,7 @@ impl Once {
     /// ```
     #[must_use = "it returns the changed value"]
     pub fn fingerprint(mut self, request: impl AsRef<[u8]>) -> Self {
-        self.fingerprint = Some(fingerprint::of_text(request.as_ref()));
+        self.fingerprint = Some(Fingerprint::of_text(request.as_ref()));
         self
     }
 
@@ -417,11 +417,11 @@ impl Once {
     /// # }
     /// ```
     pub fn fingerprint_json<T: Serialize + ?Sized>(mut self, request: &T) -> Result<Self> {
-        let digest = fingerprint::of_value(request).map_err(|error| {
+        let fingerprint = Fingerprint::of_value(request).map_err(|error| {
             let message = format!("the fingerprint of {:?} cannot be written as JSON", self.key());
             Error::new(ErrorKind::InvalidOptions, message).caused_by(error)
         })?;
-        self.fingerprint = Some(digest);
+        self.fingerprint = Some(fingerprint);
         Ok(self)
     }
 
@@ -1023,7 +1023,7 @@ impl Once {
             target,
             options,
             retention,
-            fingerprint,
+            fingerprint: fingerprint.map(Fingerprint::into_digest),
             period,
             schedule: None,
             record_timeout,
@@ -1035,7 +1035,7 @@ impl Once {
     /// caller would believe that its own request had been carried out.
     fn check_fingerprint(&self, done: &Completed) -> Result<()> {
         match (&self.fingerprint, &done.fingerprint) {
-            (Some(own), Some(recorded)) if own != recorded => {
+            (Some(own), Some(recorded)) if !own.matches(recorded) => {
                 let message =
                     format!("the key {:?} was already used for another request", self.key());
                 let hint = "repeat the first request exactly, or give this request its own key";
