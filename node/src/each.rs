@@ -13,6 +13,12 @@ use crate::once::{Attempt, AttemptOptions};
 use crate::store::Store;
 use crate::{errors, options};
 
+/// Checks that a list may have `count` items with a total of `bytes`.
+#[napi(catch_unwind)]
+pub fn check_list_size(count: u32, bytes: u32) -> napi::Result<()> {
+    leaselock::each::Items::check_size(count as usize, bytes as usize).map_err(errors::from_library)
+}
+
 /// The options that `each` takes in addition to those of `once`.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -151,7 +151,8 @@ export class Each {
    * @throws {UnavailableError} The store kept failing for too long. Call `run` again to resume.
    * @throws {UnconfirmedError} The store didn't confirm an item's success. Call `run` again on the same `Store`.
    * @throws {LeaselockError} With the code "InvalidName" if an item is invalid, in which case no item has run. With the
-   * code "Deadlock" if called from work that holds one of the items' keys.
+   * code "InvalidOptions" if the list has over 5 million items or 256 MiB. With the code "Deadlock" if called from work
+   * that holds one of the items' keys.
    */
   async run<T extends Item>(
     items: Iterable<T> & object,
@@ -227,6 +228,7 @@ function checkItems<T>(items: Iterable<T>): Map<string, T> {
 
   const byText = new Map<string, T>();
   let index = 0;
+  let bytes = 0;
   for (const item of items) {
     const what = `the item at index ${index++}`;
     const isItem = typeof item === "string" || typeof item === "bigint" || Number.isSafeInteger(item);
@@ -234,6 +236,9 @@ function checkItems<T>(items: Iterable<T>): Map<string, T> {
     if (item === "") throw new LeaselockError(`${what} is empty: leave empty lines out of the list`, "InvalidName");
 
     const text = checkName(String(item), what);
+    bytes += Buffer.byteLength(text);
+    // The Rust core only sees a complete list, so an endless iterator has to be stopped here.
+    callAddon(() => native.checkListSize(index, bytes));
     if (!byText.has(text)) byText.set(text, item);
   }
   return byText;

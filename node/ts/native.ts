@@ -139,6 +139,7 @@ interface Addon {
   Once: new (store: NativeStore, key: string, options: string) => NativeOnce;
   recordResult(guard: NativeGuard, result: string): NativeCall<void>;
   recordWithoutResult(guard: NativeGuard, reason: string): NativeCall<never>;
+  checkListSize(count: number, bytes: number): void;
   mergeReports(reports: string[]): string;
   Each: new (store: NativeStore, prefix: string, options: string) => NativeEach;
   Election: new (store: NativeStore, name: string, options: string) => NativeElection;

@@ -10,6 +10,8 @@ _T = TypeVar("_T", covariant=True)
 _Pairs = list[tuple[str, str]]
 
 __version__: str
+MAX_LIST_BYTES: int
+MAX_LIST_ITEMS: int
 MAX_OWNER_BYTES: int
 MAX_TOKEN: int
 first_import: dict[str, Any]

@@ -71,6 +71,8 @@ mod _leaselock {
         imports::ensure_one_interpreter()?;
         with_statement::add_methods(module)?;
         module.add("first_import", imports::first_import(module.py()))?;
+        module.add("MAX_LIST_BYTES", leaselock::each::Items::MAX_TOTAL_BYTES)?;
+        module.add("MAX_LIST_ITEMS", leaselock::each::Items::MAX_COUNT)?;
         module.add("MAX_OWNER_BYTES", leaselock::inspect::Owner::MAX_LABEL)?;
         module.add("MAX_TOKEN", leaselock::FencingToken::MAX.get())?;
         module.add("__version__", env!("CARGO_PKG_VERSION"))

@@ -297,9 +297,10 @@ impl Each {
     /// This sends no requests. An item can be any non-empty string, and duplicates count once.
     ///
     /// # Errors
-    /// - [`InvalidName`](ErrorKind::InvalidName): an item is empty, or the prefix is invalid, is
-    ///   too long, or looks as if it was built from a missing value.
-    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): a limit is 0, or the retention is invalid.
+    /// - [`InvalidName`](ErrorKind::InvalidName): an item is empty or over 1 MiB, or the prefix is
+    ///   invalid, is too long, or looks as if it was built from a missing value.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): a limit is 0, the retention is invalid, or
+    ///   the list has over 5 million items or 256 MiB.
     ///
     /// # Examples
     /// ```
