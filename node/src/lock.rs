@@ -69,7 +69,8 @@ impl Lock {
 }
 
 fn parse_holder(text: &str) -> napi::Result<HolderId> {
-    text.parse::<HolderId>()
+    leaselock::text_file::trim(text)
+        .parse::<HolderId>()
         .map_err(|error| errors::new(ErrorKind::InvalidOptions, error.to_string()))
 }
 

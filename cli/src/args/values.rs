@@ -49,7 +49,7 @@ pub(super) fn not_empty(text: &str) -> Result<String, String> {
 /// Parses the holder id printed by `leaselock acquire`, which `renew` and `release` use to find the
 /// lease.
 pub(super) fn holder(text: &str) -> Result<HolderId, String> {
-    text.parse().map_err(|error: leaselock::Error| error.to_string())
+    leaselock::text_file::trim(text).parse().map_err(|error: leaselock::Error| error.to_string())
 }
 
 /// Parses `--expect-token`: the fencing token that `leaselock show` prints for a holder.

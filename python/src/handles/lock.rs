@@ -139,5 +139,7 @@ impl LockHandle {
 }
 
 fn parse_holder(text: &str) -> PyResult<HolderId> {
-    text.parse::<HolderId>().map_err(|error| PyValueError::new_err(error.to_string()))
+    leaselock::text_file::trim(text)
+        .parse::<HolderId>()
+        .map_err(|error| PyValueError::new_err(error.to_string()))
 }
