@@ -88,6 +88,7 @@ mod stored_text;
 mod support;
 mod tables;
 mod terminal;
+mod text_files;
 mod tree;
 mod unread_log;
 mod values;

@@ -1,6 +1,7 @@
 //! Tests `each`, where workers share a list of items, in simulated time.
 
 mod blame;
+mod limits;
 mod no_wait;
 mod record;
 mod rerun;

@@ -66,6 +66,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[replace("cli/src/watchdog/enforcer.rs", "self.poll_awaits_survivors()", "false")],
     },
     Mutant {
+        name: "joined-lists-keep-a-mark",
+        mistake: "an item runs again under a key that contains a byte order mark",
+        caught_by: Rust("cli", "text_files::damaged_list_is_refused_before_anything_runs"),
+        edits: &[replace("cli/src/commands/each/items.rs", r"text.contains('\u{feff}')", "false")],
+    },
+    Mutant {
         name: "missing-list-is-success",
         mistake: "a run counts as done although the program that makes its list has failed",
         caught_by: Rust("cli", "each::list_of_no_bytes_completes_no_outer_run"),
