@@ -51,6 +51,12 @@ pub(crate) fn home_in_user_database() -> Option<PathBuf> {
     Some(User::from_uid(geteuid()).ok()??.dir)
 }
 
+/// Returns the home directory of the user `name`, or `None` if there is no such user.
+#[cfg(feature = "aws-base")]
+pub(crate) fn home_of_user(name: &str) -> Option<PathBuf> {
+    Some(User::from_name(name).ok()??.dir)
+}
+
 /// Normalises the name of an environment variable. On Unix, the name is unchanged.
 pub(crate) fn variable_name(name: OsString) -> OsString {
     name

@@ -89,6 +89,12 @@ pub(crate) fn home_in_user_database() -> Option<PathBuf> {
     None
 }
 
+/// Always returns `None`, because `~USER` is a Unix convention.
+#[cfg(feature = "aws-base")]
+pub(crate) fn home_of_user(_name: &str) -> Option<PathBuf> {
+    None
+}
+
 /// Normalises the name of an environment variable to uppercase.
 ///
 /// Variable names are case-insensitive on Windows, so the cloud providers' tools also honour

@@ -9,6 +9,8 @@ pub mod credentials;
 #[cfg(any(feature = "__http", feature = "schedule"))]
 pub mod duration;
 pub(super) mod options;
+#[cfg(feature = "aws-base")]
+pub(super) mod paths;
 pub mod redact;
 pub mod text_file;
 pub(super) mod url_parts;

@@ -114,6 +114,12 @@ impl ClientKey {
                 paths.push(value.into());
             }
         }
+        #[cfg(feature = "aws-base")]
+        for name in ["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"] {
+            if let Some(path) = options.variables.exact(name) {
+                paths.extend(crate::storage::config::paths::expand(&options.variables, path));
+            }
+        }
         if let Some(folder) = options.variables.path("CLOUDSDK_CONFIG") {
             paths.push(folder.join(ADC_FILE));
         }
