@@ -137,10 +137,11 @@ class Setup:
                 "addressing_style": self.random.choice(["path", "virtual", "auto"]),
                 "use_dualstack_endpoint": self.random.choice(SWITCHES),
                 "use_accelerate_endpoint": self.random.choice(SWITCHES),
-                "endpoint_url": self.endpoint(),
                 "region": "nowhere",
             }
             keys["s3"] = dict(self.random.sample(list(table.items()), 2))
+            if self.chance("endpoint of the plugin", 0.05):
+                keys["s3"]["endpoint_url"] = self.endpoint()
         if self.chance("services", 0.25):
             keys["services"] = name = self.unique(self.random.choice(["own", "our own"]))
             services = self.random.sample(["s3", "sts", "dynamodb"], 2)

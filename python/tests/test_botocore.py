@@ -5,6 +5,8 @@ generates, botocore and leaselock both read one object, while `Amazon` simulates
 setup. Set SETUP_SEED=N to run only that one.
 """
 
+import configparser
+import functools
 import hashlib
 import hmac
 import json
@@ -18,6 +20,7 @@ from unittest import mock
 from urllib.parse import parse_qsl, urlsplit
 
 import botocore.awsrequest
+import botocore.configloader
 import botocore.credentials
 import botocore.loaders
 import botocore.session
@@ -38,16 +41,12 @@ REFUSALS = {
     "allow_http=true": "`AWS_ALLOW_HTTP=true`",
     "name different profiles": "name different profiles",
     "but no access key ID": "without `AWS_ACCESS_KEY_ID`",
-    "does not expand $NAME": "`$HOME`",
-    "whose format leaselock does not read": "`~/.boto`",
-    "fips in its name": "`fips-us-east-1`",
-    "a role needs a region with FIPS or dual stack": "with FIPS or IPv6, but without a region",
     "use_accelerate_endpoint cannot be used": "Transfer Acceleration outside",
-    "it has a line break": "a comment or an indented line",
-    "it has whitespace": "a comment or an indented line",
-    "has whitespace or an unusual character": "a comment or an indented line",
-    "has an indented line below": "a comment or an indented line",
-    "STS is not a URL": "a comment or an indented line",
+    "it has a line break": "an indented line",
+    "it has whitespace": "an indented line",
+    "has whitespace or an unusual character": "an indented line",
+    "has an indented line below": "an indented line",
+    "STS is not a URL": "an indented line",
 }
 
 #: Substrings of botocore's errors for setups that we accept, because they can mean only one thing.
@@ -71,6 +70,9 @@ TOLERATED = [
     "could not be found",
 ]
 
+#: Matches the keys after whose value we ignore a comment.
+ONE_WORD = r"aws_\w+|sso_\w+|role_\w+|region|endpoint_url|services|source_profile|credential_source|external_id|web_\w+|sts_\w+"
+
 #: Coverage: each of these choices must occur in a setup where both clients read the object.
 FEATURES = """
     indented keys, uneven indentation, continued line, comment or empty line, text after a title, capitals in a key, colon,
@@ -78,7 +80,8 @@ FEATURES = """
     empty variable, file in another place, file turned off, named profile, profile as an option, server in the file of keys,
     two logins, table for S3, services, endpoint_url, ignore_configured_endpoint_urls, use_fips_endpoint,
     use_dualstack_endpoint, AWS_REGION, AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL_STS, credential_source, sso-session,
-    profile as its own source, aws_security_token
+    profile as its own source, aws_security_token, keys of boto 2, FIPS as a region, byte order mark, text after a value,
+    repeated section, repeated key
 """
 #: Coverage: each of these patterns must match the JSON of `Amazon.accepted` in such a setup.
 TRAFFIC = [
@@ -89,10 +92,7 @@ TRAFFIC = [
 ]
 #: Coverage: each of these choices must occur in a setup that both clients refused.
 MALFORMED = [
-    "repeated section",
-    "repeated key",
     "stray line",
-    "byte order mark",
     "indented title",
     "half of a key pair",
 ]
@@ -180,9 +180,9 @@ class Amazon:
         if is_web_identity:
             form["WebIdentityToken"] = form["WebIdentityToken"].strip()
         form["RoleSessionName"] = re.sub(r"botocore-session-\d+", "leaselock", form["RoleSessionName"])
-        self.accepted.append(
-            {"request": f"{request.method} {request.url.partition('?')[0].rstrip('/')}", **form, **signer}
-        )
+        # For FIPS or dual stack without a region, botocore names a host after its pseudo-region, and signs for us-east-1.
+        server = request.url.partition("?")[0].rstrip("/").replace(".aws-global.", ".us-east-1.")
+        self.accepted.append({"request": f"{request.method} {server}", **form, **signer})
 
         keys = temporary_keys("temporary_key_of_" + form["RoleArn"].rpartition("/")[2])
         inner = "".join(f"<{field}>{value}</{field}>" for field, value in keys.items())
@@ -244,15 +244,18 @@ def read_with_botocore(setup, amazon):
             pass
 
 
-def remove_comments_after_sso_settings(setup):
-    """Returns whether any were removed. botocore treats them as part of the value, but reqsign 4.1 doesn't."""
-    has_changed = False
+def tidy(setup):
+    """Rewrites the files without the mistakes that stop botocore, but that we accept."""
     for path in filter(Path.is_file, setup.home.rglob("*")):
-        text, count = re.subn(rb"(?i)(sso_[^\r\n]*) # comment", rb"\1", path.read_bytes())
-        if count:
-            path.write_bytes(text)
-            has_changed = True
-    return has_changed
+        text = path.read_text("utf-8-sig")
+        text = re.sub(rf"(?im)^(\s*(?:{ONE_WORD})\s*[=:].*?) +# comment$", r"\1", text)
+        path.write_text(text, "utf-8")
+
+
+def lenient_parser():
+    """Makes botocore merge repeated sections, and use the last value of a repeated key."""
+    parser = functools.partial(configparser.RawConfigParser, strict=False)
+    return mock.patch.object(botocore.configloader.configparser, "RawConfigParser", parser)
 
 
 def test_servers_and_identity_are_those_of_botocore(serve, home, export, caplog):
@@ -268,15 +271,17 @@ def test_servers_and_identity_are_those_of_botocore(serve, home, export, caplog)
         with mock.patch.dict(os.environ, setup.variables):
             theirs = amazon.outcome(lambda: read_with_botocore(setup, amazon))
             ours = amazon.outcome(lambda: through(proxy, profile=setup.option).lock("x").inspect())
-            # If only a comment after an SSO setting stopped botocore, we must match what it does without the comment.
+            # If botocore fails where we don't, we must match what it does without the mistakes that we accept.
             if isinstance(ours, list) and isinstance(theirs, Exception):
-                has_changed = remove_comments_after_sso_settings(setup)
-                if has_changed:
+                tidy(setup)
+                with lenient_parser():
                     theirs = amazon.outcome(lambda: read_with_botocore(setup, amazon))
 
         is_refused = isinstance(ours, (leaselock.InvalidUrl, leaselock.MissingCredentials))
         if ours == theirs:
             seen.update(["same", *setup.features, *(sent for sent in TRAFFIC if re.search(sent, json.dumps(ours)))])
+        elif isinstance(ours, leaselock.UnfitStore) and "endpoint of the plugin" in setup.features:
+            seen["two endpoints"] += 1
         elif isinstance(theirs, Exception) and (is_refused or isinstance(ours, leaselock.PermissionDenied)):
             seen.update(f"refused {feature}" for feature in setup.features)
         elif isinstance(theirs, list) and is_refused and any(part in str(ours) for part in REFUSALS):
@@ -295,6 +300,7 @@ def test_servers_and_identity_are_those_of_botocore(serve, home, export, caplog)
         wanted = [*re.split(r",\s+", FEATURES.strip()), *TRAFFIC, *(f"refused {feature}" for feature in MALFORMED)]
         assert [case for case in wanted if not seen[case]] == []
         # The generator introduces mistakes on purpose, far more often than people make them.
+        assert seen["two endpoints"]
         assert seen["same"] > 0.5 * len(SEEDS)
         assert 0 < seen["only we refuse"] < 0.08 * len(SEEDS)
         assert 0 < seen["only botocore refuses"] < 0.08 * len(SEEDS)

@@ -31,7 +31,7 @@ macro_rules! configured_builder {
 
         let mut builder =
             <$builder>::new().with_retry(no_retries()).with_client_options(client_options());
-        for setting in $settings.iter() {
+        for setting in $settings.iter().filter(|setting| !setting.is_key_file()) {
             builder = builder.with_config(setting.key, &setting.value);
         }
         builder

@@ -31,8 +31,15 @@ pub(super) struct ProviderVariables {
 }
 
 /// Like `ProviderVariables::without_option`, but shared by all providers.
-const COMMON_WITHOUT_OPTION: [&str; 6] =
-    ["ALL_PROXY", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "SSL_CERT_DIR", "SSL_CERT_FILE"];
+const COMMON_WITHOUT_OPTION: [&str; 7] = [
+    "ALL_PROXY",
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+    "NO_PROXY",
+    "REQUESTS_CA_BUNDLE",
+    "SSL_CERT_DIR",
+    "SSL_CERT_FILE",
+];
 
 impl ProviderVariables {
     /// Returns the environment variable to suggest in place of an unknown `option`. The option may
@@ -71,10 +78,16 @@ pub(super) struct Setting<K> {
 }
 
 impl<K> Setting<K> {
+    /// Whether the value is the path of a key file. We read those ourselves, because a builder
+    /// wouldn't decode them or limit their size.
+    pub(super) fn is_key_file(&self) -> bool {
+        FILES.contains(&self.name.as_str())
+    }
+
     /// Says where the setting was set, for an error about its contents. Includes the path of a key
     /// file: we've opened that file, so its path isn't a misplaced key.
     pub(super) fn shown_origin(&self) -> String {
-        if FILES.contains(&self.name.as_str()) {
+        if self.is_key_file() {
             format!("the file {} from {}", self.value, self.origin)
         } else {
             self.origin.clone()
@@ -192,7 +205,7 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
             if LOCATION_KEYS.contains(&name) {
                 let earlier = locations.insert(name.to_owned(), (option, value.clone()));
                 if let Some((earlier_option, earlier_value)) = earlier
-                    && earlier_value != value
+                    && earlier_value.trim_end_matches('/') != value.trim_end_matches('/')
                 {
                     return Err(contradiction(earlier_option, option));
                 }
@@ -346,7 +359,12 @@ fn contradiction(one: &str, other: &str) -> Error {
 /// # Errors
 /// Fails if the value is invalid. The message starts with `origin`, which says where it was set.
 fn clean_value(origin: &str, name: &str, value: &str) -> Result<String> {
-    let value = value.trim();
+    // `$(cat FILE)` keeps the file's byte order mark.
+    let mut value = value.trim_start_matches('\u{feff}').trim();
+    // These can't contain quotes. A secret can, so we don't guess there.
+    if is_address(name) || name.ends_with("region") || name.ends_with("account_name") {
+        value = without_quotes(value);
+    }
     let is_free_text = FREE_TEXT.iter().any(|ending| name.ends_with(ending));
 
     // An empty value means "unset", so don't reject it as a missing file or bad address. A path can
@@ -367,6 +385,12 @@ fn clean_value(origin: &str, name: &str, value: &str) -> Result<String> {
                 .with_hint("correct the value of that setting"))
         }
     }
+}
+
+/// Removes the quotes around `value`, which stay when an env file is loaded without a shell.
+pub(super) fn without_quotes(value: &str) -> &str {
+    let inside = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
+    inside('"').or(inside('\'')).filter(|inside| !inside.is_empty()).unwrap_or(value)
 }
 
 /// Name suffixes of free-text settings, whose values can contain spaces, line breaks and non-ASCII
@@ -447,15 +471,12 @@ fn describe_typo(value: &str) -> Option<String> {
 /// Returns why an endpoint, region or account name is malformed, or `None` if it isn't.
 /// `object_store` builds request URLs from the endpoint and region, and panics if they're invalid.
 fn why_malformed(name: &str, value: &str) -> Option<String> {
-    // Despite its name, `azure_use_fabric_endpoint` is a boolean, not an address.
-    let is_address =
-        name == "google_base_url" || (name.contains("endpoint") && !name.starts_with("azure_use_"));
-    if is_address && !is_http(value) {
+    if is_address(name) && !is_http(value) {
         return Some("it must be a URL such as https://store.example:9000".to_owned());
     }
 
     // An endpoint's host and path appear in messages and in the check cache.
-    if is_address && misplaced_secret(value).is_some() {
+    if is_address(name) && misplaced_secret(value).is_some() {
         return Some("it seems to have a secret in its host or its path".to_owned());
     }
 
@@ -469,6 +490,11 @@ fn why_malformed(name: &str, value: &str) -> Option<String> {
         return Some("it is not a valid account name".to_owned());
     }
     None
+}
+
+fn is_address(name: &str) -> bool {
+    // Despite its name, `azure_use_fabric_endpoint` is a boolean, not an address.
+    name == "google_base_url" || (name.contains("endpoint") && !name.starts_with("azure_use_"))
 }
 
 /// Whether `address` is an HTTP or HTTPS URL. With any other endpoint, `object_store` could panic
@@ -499,6 +525,7 @@ mod tests {
             )
         };
         assert_eq!(load("https://a").unwrap().get("aws_endpoint"), Some("https://a"));
+        assert!(load("https://a/").is_ok());
         assert!(load("https://b").is_err());
     }
 
@@ -522,7 +549,7 @@ mod tests {
     #[test]
     fn white_space_is_removed_around_a_value_and_refused_inside() {
         let clean = |value| clean_value("AWS_SECRET_ACCESS_KEY", "aws_secret_access_key", value);
-        for padded in ["abc+/=", "abc+/=\n", " abc+/= \r\n", "\u{a0}abc+/=\t"] {
+        for padded in ["\u{feff}abc+/=", "abc+/=\n", " abc+/= \r\n", "\u{a0}abc+/=\t"] {
             assert_eq!(clean(padded).unwrap(), "abc+/=");
         }
         for (value, fault) in [
@@ -531,7 +558,6 @@ mod tests {
             ("abc\u{a0}def", "whitespace after 3"),
             ("abcö", "non-ASCII"),
             ("abc\u{200b}", "invisible"),
-            ("\u{feff}abc", "invisible"),
             ("a–b", "typographic"),
             ("\"abc\"", "quotes"),
             ("'abc'", "quotes"),

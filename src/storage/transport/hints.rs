@@ -38,6 +38,16 @@ pub(in crate::storage) struct NoConnection {
     pub(in crate::storage) source: Box<dyn StdError + Send + Sync>,
 }
 
+/// A server's certificate was rejected, and a CA file that the user named is unusable.
+#[derive(Debug, thiserror::Error)]
+#[error("{fault}")]
+#[cfg_attr(not(feature = "__http"), allow(dead_code))]
+pub(in crate::storage) struct UnusableCaFile {
+    /// Names the file and says what is wrong with it.
+    pub(in crate::storage) fault: String,
+    pub(in crate::storage) source: Box<dyn StdError + Send + Sync>,
+}
+
 /// A failure that our connector has already diagnosed from the proxy settings or the response. The
 /// connector returns this instead of the response, because `object_store` would discard details
 /// such as the headers.
@@ -287,6 +297,11 @@ fn explain_no_connection(error: &NoConnection) -> Error {
         let hint = "create a server certificate with `openssl req -x509 -addext \
                     basicConstraints=critical,CA:FALSE`";
         (address_error, format!("the TLS certificate of {store} is a CA certificate"), hint)
+    } else if let Some(file) = chain(&**source).find_map(|it| it.downcast_ref::<UnusableCaFile>()) {
+        let message = format!("{file}, and the TLS certificate of {store} is not trusted");
+        let hint = "correct that path or file, which must hold the CA's certificate in PEM format \
+                    (-----BEGIN CERTIFICATE-----)";
+        (address_error, message, hint)
     } else if says(&["certificate", "CertExpired", "UnknownIssuer"]) {
         let hint = "check the store's host name and this host's clock; for a private store, set \
                     SSL_CERT_FILE to its CA certificate";

@@ -12,6 +12,7 @@
 //! in the chain (after a login, for example), but not to a later one.
 
 use std::collections::HashMap;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -31,14 +32,16 @@ use crate::runtime::mutex::Mutex;
 use crate::runtime::process_local::ProcessLocal;
 use crate::runtime::variables::Variables;
 use crate::storage::cloud::aws::profile::{self, File, Profile, ProfileChoice, ProfileId};
+use crate::storage::cloud::aws::profile_syntax::{value_in_lines, without_comment};
 use crate::storage::cloud::aws::sts::{AuthMethod, IssuedKeys, Role, TokenService};
 use crate::storage::cloud::credentials::client::{CredentialConnector, is_silence};
 use crate::storage::cloud::credentials::diagnosis::json_fault;
 use crate::storage::cloud::credentials::reqsign::{self, Http};
 use crate::storage::cloud::credentials::reqsign_errors::{explain, own_error};
-use crate::storage::cloud::credentials::{Fetched, RESTART_ADVICE, Source};
-use crate::storage::cloud::settings::Settings;
+use crate::storage::cloud::credentials::{Fetched, RESTART_ADVICE, Source, secret_file};
+use crate::storage::cloud::settings::{Settings, without_quotes};
 use crate::storage::config::credentials::RefreshReason;
+use crate::storage::config::redact::may_be_key;
 
 /// The hint shown when no credentials are found.
 pub(super) const CREDENTIAL_HELP: &str = "set AWS_ACCESS_KEY_ID and \
@@ -74,7 +77,7 @@ enum SourceKind {
     /// Unsupported. If configured, it must cause an error rather than be skipped.
     LoginSession,
     Process,
-    /// A legacy credentials file. Unsupported, and must not be skipped either.
+    /// A credentials file of boto 2 or of the original EC2 tools.
     ObsoleteFile,
     Container,
     Host,
@@ -175,7 +178,8 @@ impl AwsSources {
         };
         let variables = settings.variables().clone();
         let context = reqsign::context(&variables, effective_variables(settings, &choice), http);
-        let of_profile = profile.get("ec2_metadata_service_endpoint").filter(|url| !url.is_empty());
+        let of_profile =
+            profile.get_word("ec2_metadata_service_endpoint").filter(|url| !url.is_empty());
         let metadata_endpoint = context.env_var("AWS_EC2_METADATA_SERVICE_ENDPOINT");
         let metadata_endpoint = metadata_endpoint.or(of_profile.map(str::to_owned));
         if metadata_endpoint.is_some() {
@@ -269,7 +273,7 @@ impl AwsSources {
                 Some(command) => self.of_process(profile, command).await.map(Some),
                 None => Ok(None),
             },
-            SourceKind::ObsoleteFile => self.refuse_obsolete_file().map(|()| None),
+            SourceKind::ObsoleteFile => self.of_obsolete_file(),
             SourceKind::Container => self.of_container().await,
             SourceKind::Host => self.of_host().await,
             _ => Ok(None),
@@ -290,14 +294,30 @@ impl AwsSources {
         Ok(None)
     }
 
-    fn refuse_obsolete_file(&self) -> Result<()> {
-        match profile::obsolete_file_with_keys(&self.variables).map_err(Error::config_invalid)? {
-            Some(file) => Err(Error::config_invalid(format!(
-                "boto3 would use the credentials in {file}, whose format leaselock does not read: \
-                 move them to ~/.aws/credentials"
-            ))),
-            None => Ok(()),
+    /// Returns the keys in `AWS_CREDENTIAL_FILE`, or else those in boto 2's configuration.
+    fn of_obsolete_file(&self) -> Result<Option<aws::Credential>> {
+        let keys = |id: &str, secret: Option<&str>, file: &str| match secret {
+            Some(secret) if !id.is_empty() && !secret.is_empty() => Ok(Some(aws::Credential {
+                access_key_id: id.to_owned(),
+                secret_access_key: secret.to_owned(),
+                session_token: None,
+                expires_in: None,
+            })),
+            _ => Err(Error::config_invalid(format!("{file} has only half of a key pair"))),
+        };
+
+        if let Some(path) = self.variables.get("AWS_CREDENTIAL_FILE") {
+            let path = profile::expanded(&self.variables, path).unwrap_or(path.into());
+            let text = secret_file::read(&path, "AWS_CREDENTIAL_FILE");
+            let text = text.map_err(Error::config_invalid)?;
+            if let Some(id) = value_in_lines(&text, "AWSAccessKeyId") {
+                return keys(id, value_in_lines(&text, "AWSSecretKey"), "AWS_CREDENTIAL_FILE");
+            }
         }
+        let section = profile::boto_keys(&self.variables).map_err(Error::config_invalid)?;
+        let Some(section) = section else { return Ok(None) };
+        let secret = section.get("aws_secret_access_key").map(String::as_str);
+        keys(&section["aws_access_key_id"], secret, "~/.boto, /etc/boto.cfg or BOTO_CONFIG")
     }
 
     /// Assumes the profile's role, using credentials from the source that the profile names.
@@ -318,9 +338,9 @@ impl AwsSources {
                 caller.ok_or_else(|| fault(profile, "has no credentials for its role_arn"))?;
 
             let role = Role {
-                arn: profile.get("role_arn").unwrap_or_default(),
-                session_name: profile.get("role_session_name"),
-                external_id: profile.get("external_id"),
+                arn: profile.get_word("role_arn").unwrap_or_default(),
+                session_name: profile.get_word("role_session_name"),
+                external_id: profile.get_word("external_id"),
                 // Like boto3, let STS choose the duration if this isn't a number.
                 duration_seconds: profile
                     .get("duration_seconds")
@@ -337,8 +357,10 @@ impl AwsSources {
         profile: &Profile,
         mut visited: Vec<String>,
     ) -> Result<Option<aws::Credential>> {
-        match (profile.get("source_profile"), profile.get("credential_source")) {
+        let credential_source = profile.get_word("credential_source").map(str::to_ascii_lowercase);
+        match (profile.get("source_profile"), credential_source.as_deref()) {
             (Some(name), None) => {
+                let name = if self.load(name)?.exists() { name } else { without_comment(name) };
                 if visited.iter().any(|earlier| earlier == name) {
                     return Err(fault(profile, "is in a cycle of source_profile"));
                 }
@@ -357,11 +379,11 @@ impl AwsSources {
                     self.of_profile(&source).await
                 }
             }
-            (None, Some("Environment")) => {
+            (None, Some("environment")) => {
                 self.ask("the environment", aws::EnvCredentialProvider::new()).await
             }
-            (None, Some("EcsContainer")) => self.of_container().await,
-            (None, Some("Ec2InstanceMetadata")) => self.of_host().await,
+            (None, Some("ecscontainer")) => self.of_container().await,
+            (None, Some("ec2instancemetadata")) => self.of_host().await,
             (None, Some(_)) => Err(fault(
                 profile,
                 "needs Environment, EcsContainer or Ec2InstanceMetadata as its credential_source",
@@ -379,7 +401,9 @@ impl AwsSources {
     ) -> Result<Option<aws::Credential>> {
         let setting = |key: &str| {
             let variable = variables.get(&format!("AWS_{}", key.to_ascii_uppercase()));
-            variable.map(String::as_str).or(profile.get(key)).filter(|value| !value.is_empty())
+            let of_profile =
+                if key.ends_with("_file") { profile.get_path(key) } else { profile.get_word(key) };
+            variable.map(String::as_str).or(of_profile).filter(|value| !value.is_empty())
         };
         let Some(file) = setting("web_identity_token_file") else { return Ok(None) };
         let arn = setting("role_arn").ok_or_else(|| {
@@ -398,18 +422,22 @@ impl AwsSources {
 
     /// Fetches credentials for the profile's role, using the token cached by `aws sso login`.
     async fn of_single_sign_on(&self, profile: &Profile) -> Result<aws::Credential> {
+        let config = SsoConfig::new(profile, &self.context)?;
+        let cache_fault = Arc::clone(&config.cache_fault);
         let mut envs = self.context.env_vars();
         envs.insert("AWS_CONFIG_FILE".to_owned(), SsoConfig::PATH.to_owned());
         let context = self
             .context
             .clone()
             .with_env(StaticEnv { home_dir: self.context.home_dir(), envs })
-            .with_file_read(SsoConfig::new(profile, &self.context)?);
+            .with_file_read(config);
 
         let sso = aws::SSOCredentialProvider::new().with_profile("default");
         let found = sso.provide_credential(&context).await;
-        let found = found
-            .map_err(|error| fault(profile, &format!("cannot use SSO: {}", explain(&error))))?;
+        let found = found.map_err(|error| {
+            let cause = cache_fault.get().cloned().unwrap_or_else(|| explain(&error));
+            fault(profile, &format!("cannot use SSO: {cause}"))
+        })?;
         found.ok_or_else(|| fault(profile, "has incomplete sso_… keys"))
     }
 
@@ -521,7 +549,15 @@ fn assumes_role(profile: &Profile) -> bool {
 /// a secret key or session token in it wouldn't match this access key ID.
 fn keys_of(profile: &Profile, file: File) -> Result<Option<aws::Credential>> {
     let Some(id) = profile.get_in(file, "aws_access_key_id") else { return Ok(None) };
-    let secret = profile.get_in(file, "aws_secret_access_key").unwrap_or_default();
+    let mut secret = profile.get_in(file, "aws_secret_access_key").unwrap_or_default();
+    // On some servers the secret is a password, which may contain ` #`. So we need another sign that
+    // this is a comment: it follows a generated key, or the ID has a comment too.
+    if may_be_key(without_comment(secret)) || without_comment(id) != id {
+        secret = without_comment(secret);
+    }
+    if secret.contains(char::REPLACEMENT_CHARACTER) {
+        return Err(fault(profile, "has a secret key that is not UTF-8: save the file as UTF-8"));
+    }
     if id.is_empty() {
         return Err(fault(profile, "has an empty aws_access_key_id"));
     }
@@ -530,10 +566,15 @@ fn keys_of(profile: &Profile, file: File) -> Result<Option<aws::Credential>> {
     }
     let token = profile.get_in(file, "aws_security_token");
     let token = token.or(profile.get_in(file, "aws_session_token"));
+
+    // Keys that AWS issues have no quotes, but those of other servers may.
+    let id = without_comment(id);
+    let is_of_aws = ["AKIA", "ASIA"].iter().any(|start| without_quotes(id).starts_with(start));
+    let unquoted = |text: &str| if is_of_aws { without_quotes(text) } else { text }.to_owned();
     Ok(Some(aws::Credential {
-        access_key_id: id.to_owned(),
-        secret_access_key: secret.to_owned(),
-        session_token: token.map(str::to_owned),
+        access_key_id: unquoted(id),
+        secret_access_key: unquoted(secret),
+        session_token: token.map(without_comment).map(unquoted),
         expires_in: None,
     }))
 }
@@ -605,6 +646,8 @@ struct SsoConfig {
     text: String,
     /// Used to read all other files, such as the cached token.
     context: Context,
+    /// Why an existing token file can't be read. `reqsign` would report it as missing.
+    cache_fault: Arc<OnceLock<String>>,
 }
 
 impl SsoConfig {
@@ -624,13 +667,13 @@ impl SsoConfig {
         {
             text += &line(key, profile.get(key))?;
         }
-        if let Some(session) = profile.get("sso_session") {
+        if let Some(session) = profile.get_word("sso_session") {
             text += &format!("[sso-session {session}]\n");
             for key in ["sso_region", "sso_start_url"] {
                 text += &line(key, profile.get_for_sso_session(key))?;
             }
         }
-        Ok(Self { text, context: context.clone() })
+        Ok(Self { text, context: context.clone(), cache_fault: Arc::default() })
     }
 }
 
@@ -639,7 +682,13 @@ impl FileRead for SsoConfig {
         if path == Self::PATH {
             return Ok(self.text.clone().into_bytes());
         }
-        self.context.file_read(path).await
+        let content = self.context.file_read(path).await;
+        if let Err(error) = &content
+            && Path::new(path).exists()
+        {
+            self.cache_fault.get_or_init(|| explain(error));
+        }
+        content
     }
 }
 

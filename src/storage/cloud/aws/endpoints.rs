@@ -5,10 +5,14 @@
 //! and a region also has special-purpose hosts, such as FIPS and dual-stack ones. We use the same
 //! host names as boto3.
 
+use object_store::aws::AmazonS3ConfigKey;
 use proto::types::error::{Error, ErrorKind, Result};
 
+use crate::storage::cloud::aws::profile::Profile;
+use crate::storage::cloud::settings::Settings;
+
 /// The domain of the standard regions.
-const USUAL_DOMAIN: &str = "amazonaws.com";
+pub(super) const USUAL_DOMAIN: &str = "amazonaws.com";
 
 /// The pseudo-region that the AWS tools use for global endpoints.
 pub(super) const GLOBAL_REGION: &str = "aws-global";
@@ -79,6 +83,22 @@ impl HostPreferences {
         };
         Err(no_such_host(setting, "for a directory bucket (S3 Express One Zone)"))
     }
+}
+
+/// Returns the region in the settings. For a pseudo-region such as `fips-us-east-1`, that's the real
+/// one.
+pub(super) fn region_in(settings: &Settings<AmazonS3ConfigKey>) -> Option<&str> {
+    let region = region_as_written(settings)?;
+    Some(region.trim_start_matches("fips-").trim_end_matches("-fips"))
+}
+
+/// Whether to use FIPS hosts. As in boto3, a pseudo-region such as `fips-us-east-1` enables them.
+pub(super) fn uses_fips(settings: &Settings<AmazonS3ConfigKey>, profile: &Profile) -> bool {
+    profile.is_on("use_fips_endpoint") || region_in(settings) != region_as_written(settings)
+}
+
+fn region_as_written(settings: &Settings<AmazonS3ConfigKey>) -> Option<&str> {
+    settings.get("aws_region").or(settings.get("aws_default_region"))
 }
 
 pub(super) fn domain_of(region: &str) -> &'static str {

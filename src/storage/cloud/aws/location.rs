@@ -16,12 +16,13 @@ use proto::types::error::{Error, ErrorKind, Result};
 use url::Url;
 
 use crate::storage::cloud::aws::endpoints::{self, HostPreferences};
+use crate::storage::cloud::aws::profile::Profile;
 use crate::storage::cloud::location::{
     StoreAddress, bucket_twice, ends_with_bucket, parse_endpoint, redirected, refusal, server_of,
     split_path, without_last_slash,
 };
-use crate::storage::cloud::settings::Settings;
-use crate::storage::config::redact::may_be_key;
+use crate::storage::cloud::settings::{Settings, without_quotes};
+use crate::storage::config::redact::{HIDDEN, may_be_key, misplaced_secret};
 
 const VIRTUAL_HOSTED: &str = "aws_virtual_hosted_style_request";
 
@@ -47,7 +48,7 @@ pub(super) fn locate(
     let named = S3Url::parse(url)?;
     // A region in the URL overrides the settings, because requests signed for a region other than
     // the bucket's are rejected.
-    let region = named.region.or(settings.get("aws_region")).or(settings.get("aws_default_region"));
+    let region = named.region.or(endpoints::region_in(settings));
     // The AWS tools use us-east-1 if no region is set, and for `aws-global`.
     let region = match region {
         None | Some(endpoints::GLOBAL_REGION) => "us-east-1",
@@ -97,9 +98,9 @@ pub(super) fn locate(
         // processes with the same URL but without that setting would use different records. An
         // option may override it, since options are written together with the URL. A URL like
         // s3://BUCKET names no server, so there's nothing to override.
-        let endpoint_is_option =
-            settings.is_option("aws_endpoint") || settings.is_option("aws_endpoint_url_s3");
-        if !endpoint_is_option && named.server.is_some_and(|server| server != address.server) {
+        if !endpoint_is_option(settings)
+            && named.server.is_some_and(|server| server != address.server)
+        {
             return Err(redirected(url));
         }
 
@@ -144,6 +145,64 @@ pub(super) fn locate(
         builder = builder.with_virtual_hosted_style_request(style == Style::VirtualHosted);
     }
     Ok((builder, address))
+}
+
+/// Checks that the profile's [plugin endpoint](Profile::plugin_endpoint) is the server at `address`,
+/// unless the user has chosen between them.
+///
+/// We can neither follow that endpoint nor ignore it. Either would put the locks on another server
+/// than some of the user's programs use, so a lock could have a holder on each.
+///
+/// # Errors
+/// Fails if the two are different servers.
+pub(super) fn check_plugin_endpoint(
+    url: &Url,
+    address: &StoreAddress,
+    settings: &Settings<AmazonS3ConfigKey>,
+    profile: &Profile,
+) -> Result<()> {
+    let Some((block, theirs)) = profile.plugin_endpoint() else { return Ok(()) };
+    let is_chosen = S3Url::parse(url)?.server.is_some()
+        || endpoint_is_option(settings)
+        || profile.is_on("ignore_configured_endpoint_urls");
+    let theirs = without_quotes(theirs);
+    let theirs = if theirs.contains("://") { theirs.into() } else { format!("https://{theirs}") };
+    let agrees = Url::parse(&theirs).is_ok_and(|theirs| server(&theirs, None) == address.server);
+    if is_chosen || agrees {
+        return Ok(());
+    }
+
+    let ours = match settings.get("aws_endpoint_url_s3").or(settings.get("aws_endpoint")) {
+        Some(endpoint) => shown_endpoint(endpoint),
+        None => format!("https://{}", address.server),
+    };
+    let theirs = shown_endpoint(&theirs);
+    let message = format!(
+        "two endpoints are configured: {theirs} under `{block} =` in the profile {:?} in ~/.aws, \
+         which only a plugin of the AWS CLI reads, and {ours}, which the AWS SDKs use",
+        profile.name()
+    );
+    let hint = format!(
+        "choose one with the store option aws_endpoint, or make the two agree. Any locks that \
+         were taken with these settings are at {ours}"
+    );
+    Err(Error::new(ErrorKind::UnfitStore, message).with_hint(hint))
+}
+
+/// Returns `endpoint` without the parts that may hold a secret.
+fn shown_endpoint(endpoint: &str) -> String {
+    // If a line break was lost, a secret may follow the endpoint.
+    let endpoint = endpoint.split_whitespace().next().unwrap_or_default();
+    match Url::parse(endpoint) {
+        Ok(url) if url.has_host() && misplaced_secret(endpoint).is_none() => {
+            url.origin().ascii_serialization() + url.path().trim_end_matches('/')
+        }
+        _ => HIDDEN.to_owned(),
+    }
+}
+
+fn endpoint_is_option(settings: &Settings<AmazonS3ConfigKey>) -> bool {
+    settings.is_option("aws_endpoint") || settings.is_option("aws_endpoint_url_s3")
 }
 
 /// Whether the bucket is in S3 Express One Zone. Uses the `aws_s3_express` setting if it's present,
@@ -216,7 +275,7 @@ impl<'a> S3Url<'a> {
             return Ok(Self { bucket: host, path: url.path(), ..Self::default() });
         }
 
-        if let Some(amazon) = AmazonHost::parse(host) {
+        if let Some(amazon) = AmazonHost::parse(host).or(AmazonHost::parse_legacy(host)) {
             // If the host has the bucket, the whole path is the prefix. Otherwise the path's first
             // segment is the bucket.
             let (bucket, path) = match amazon.bucket {
@@ -309,6 +368,19 @@ impl<'a> AmazonHost<'a> {
         let bucket_length = bucket_labels.iter().map(|label| label.len() + 1).sum();
         let (bucket, service) = host.split_at(bucket_length);
         Some(Self { bucket: bucket.strip_suffix('.'), service, region, domain })
+    }
+
+    /// Parses the older form `[BUCKET.]s3-REGION.amazonaws.com`.
+    fn parse_legacy(host: &'a str) -> Option<Self> {
+        let domain = endpoints::USUAL_DOMAIN;
+        let labels = host.strip_suffix(domain)?.strip_suffix('.')?;
+        let (bucket, service) = host.split_at(labels.rfind('.').map_or(0, |dot| dot + 1));
+        let region = service.split('.').next()?.strip_prefix("s3-")?;
+        // A region begins like `eu-`, unlike services such as `s3-website-eu-west-1`.
+        if region.find('-') != Some(2) {
+            return None;
+        }
+        Some(Self { bucket: bucket.strip_suffix('.'), service, region: Some(region), domain })
     }
 }
 

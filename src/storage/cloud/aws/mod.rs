@@ -31,6 +31,7 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use proto::types::error::{Error, ErrorKind, Result};
 use url::Url;
 
+use crate::runtime::variables::Variables;
 use crate::storage::backend::{Backend, BucketListing, OpenedStore};
 use crate::storage::cloud::aws::credentials::{AwsSources, CREDENTIAL_HELP, uses_web_identity};
 use crate::storage::cloud::aws::endpoints::HostPreferences;
@@ -40,6 +41,7 @@ use crate::storage::cloud::credentials::Source;
 use crate::storage::cloud::credentials::client::CredentialConnector;
 use crate::storage::cloud::credentials::diagnosis::Diagnosis;
 use crate::storage::cloud::delete::{Amazon, deleter};
+use crate::storage::cloud::http::ca_files::CaSource;
 use crate::storage::cloud::http::clients::HttpClients;
 use crate::storage::cloud::settings::{ProviderVariables, Rank, Settings, take_option};
 use crate::storage::config::options::OpenOptions;
@@ -48,6 +50,7 @@ const VARIABLES: ProviderVariables = ProviderVariables {
     prefix: "AWS_",
     synonyms: &[],
     without_option: &[
+        "AWS_CA_BUNDLE",
         "AWS_CONFIG_FILE",
         "AWS_CONTAINER_AUTHORIZATION_TOKEN",
         "AWS_DEFAULT_PROFILE",
@@ -94,7 +97,6 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     // the same URL could lead to different servers, depending on how a process authenticates.
     let profile = choice.load(choice.name()).map_err(invalid_profile)?;
     add_profile(&mut settings, &profile)?;
-    reject_fips_region(&settings)?;
 
     // Half a key pair counts too. The builder then reports the missing half, instead of us silently
     // falling back to another identity.
@@ -114,13 +116,15 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
 
     // We only delete one object at a time, and not every server supports bulk deletes.
     let builder = configured_builder!(AmazonS3Builder, settings).with_disable_bulk_delete(true);
-    let (builder, address) = location::locate(url, builder, &settings, host_preferences(&profile))?;
+    let preferences = host_preferences(&settings, &profile);
+    let (builder, address) = location::locate(url, builder, &settings, preferences)?;
+    location::check_plugin_endpoint(url, &address, &settings, &profile)?;
     // The profile may select the account, so it's part of the store's identity.
     let identity = address.identity(&settings, Some(choice.name()));
 
     let provider = provider_for_deletes(&builder, &settings);
 
-    let clients = HttpClients::new(options)?;
+    let clients = HttpClients::new(options)?.with_ca_file(ca_file(&options.variables, &profile));
     let connector =
         CredentialConnector::new(options.clock.clone(), clients, settings.is_on("allow_http"));
     let source: Option<Box<dyn Source<_>>> = if settings_decide_signing {
@@ -200,7 +204,7 @@ fn add_profile(settings: &mut Settings<AmazonS3ConfigKey>, profile: &Profile) ->
     let origin = |key| format!("{key} of the profile {:?} in ~/.aws", profile.name());
 
     if !settings.contains("aws_default_region")
-        && let Some(region) = profile.get("region").filter(|region| !region.is_empty())
+        && let Some(region) = profile.get_word("region").filter(|region| !region.is_empty())
     {
         settings.imply(Rank::Default, &origin("region"), "aws_region", region)?;
     }
@@ -216,16 +220,16 @@ fn add_profile(settings: &mut Settings<AmazonS3ConfigKey>, profile: &Profile) ->
     Ok(())
 }
 
-/// Rejects legacy pseudo-regions such as `fips-us-east-1`. boto3 interprets them as a region with
-/// FIPS enabled, but we would derive a host that doesn't exist.
-fn reject_fips_region(settings: &Settings<AmazonS3ConfigKey>) -> Result<()> {
-    match settings.get("aws_region").or(settings.get("aws_default_region")) {
-        Some(region) if region.starts_with("fips-") || region.ends_with("-fips") => {
-            let way_out = "name the real region, and set use_fips_endpoint";
-            Err(invalid_profile(format!("the region {region} has fips in its name: {way_out}")))
-        }
-        _ => Ok(()),
-    }
+/// Returns the CA file from `AWS_CA_BUNDLE`, or else from the profile.
+fn ca_file(variables: &Variables, profile: &Profile) -> Option<CaSource> {
+    let (path, origin) = match variables.get("AWS_CA_BUNDLE") {
+        Some(path) => (path, "AWS_CA_BUNDLE".to_owned()),
+        None => (
+            profile.get_path("ca_bundle").filter(|path| !path.is_empty())?,
+            format!("ca_bundle of the profile {:?} in ~/.aws", profile.name()),
+        ),
+    };
+    Some(CaSource::file(profile::expanded(variables, path).unwrap_or(path.into()), &origin))
 }
 
 /// Rejects options that only apply to a web identity. Called when we aren't using one.
@@ -254,9 +258,9 @@ fn has_endpoint(settings: &Settings<AmazonS3ConfigKey>) -> bool {
     settings.contains(ENDPOINT) || settings.contains(S3_ENDPOINT)
 }
 
-fn host_preferences(profile: &Profile) -> HostPreferences {
+fn host_preferences(settings: &Settings<AmazonS3ConfigKey>, profile: &Profile) -> HostPreferences {
     HostPreferences {
-        fips: profile.is_on("use_fips_endpoint"),
+        fips: endpoints::uses_fips(settings, profile),
         // As in boto3, either setting enables this, and neither can disable the other.
         dual_stack: profile.get_for_s3("use_dualstack_endpoint").is_some_and(is_true)
             || profile.is_on("use_dualstack_endpoint"),

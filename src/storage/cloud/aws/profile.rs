@@ -16,12 +16,18 @@
 //! - The providers in `reqsign` 4 send `AssumeRole` as a GET, reject MinIO's role names, and split
 //!   a `credential_process` into arguments differently.
 
+use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use crate::runtime::variables::Variables;
 use crate::storage::cloud::aws::profile_secrets;
-use crate::storage::cloud::aws::profile_syntax::{self, Quoting, Section};
+use crate::storage::cloud::aws::profile_syntax::{self, Quoting, Section, without_comment};
 use crate::storage::cloud::http::quoted_secrets;
+use crate::storage::config::{paths, text_file};
+
+/// The size limit of a file in `~/.aws`, in bytes. It leaves room for tens of thousands of profiles.
+const MAX_FILE_SIZE: u64 = 16 << 20;
 
 /// The profile that a store uses, and the paths of the files to read it from.
 #[derive(Clone, Debug)]
@@ -56,8 +62,8 @@ impl ProfileChoice {
     ///
     /// # Errors
     /// Fails if `AWS_PROFILE` and `AWS_DEFAULT_PROFILE` name different profiles, since the AWS
-    /// tools disagree on which one wins. Also fails if a variable holds a path that we can't
-    /// expand.
+    /// tools disagree on which one wins. Also fails if a variable holds a path that can't be
+    /// expanded.
     pub(super) fn new(option: Option<String>, variables: &Variables) -> Result<Self, String> {
         let variable = |name| variables.get(name).map(str::to_owned);
         let (name, named_by) =
@@ -105,7 +111,7 @@ impl ProfileChoice {
     /// Reads the profile `name` from the files. Returns an empty profile if it doesn't exist.
     ///
     /// # Errors
-    /// Fails if a file is malformed.
+    /// Fails if a file is malformed or too large.
     pub(super) fn load(&self, name: &str) -> Result<Profile, String> {
         let config_file = read(self.config_file.as_deref())?;
         let credentials = read(self.credentials_file.as_deref())?;
@@ -118,7 +124,11 @@ impl ProfileChoice {
             sso_session: None,
             variables: self.variables.clone(),
         };
-        let referred_to = |kind, key| section(&config_file, kind, profile.get(key)?);
+        let referred_to = |kind, key| {
+            let name = profile.get(key)?;
+            let exact = section(&config_file, kind, name);
+            exact.or_else(|| section(&config_file, kind, without_comment(name)))
+        };
         let services = referred_to("services", "services");
         let sso_session = referred_to("sso-session", "sso_session");
         profile.services = services.filter(|section| !section.is_empty());
@@ -181,6 +191,17 @@ impl Profile {
         value_in(self.credentials.as_ref(), key).or(value_in(self.config.as_ref(), key))
     }
 
+    /// Like [`get`](Self::get), for a value that can't contain spaces. Removes a comment after it.
+    pub(super) fn get_word(&self, key: &str) -> Option<&str> {
+        self.get(key).map(without_comment)
+    }
+
+    /// Like [`get`](Self::get), for a file's path. Removes a comment unless it's part of the name.
+    pub(super) fn get_path(&self, key: &str) -> Option<&str> {
+        self.get(key)
+            .map(|path| if Path::new(path).exists() { path } else { without_comment(path) })
+    }
+
     pub(super) fn has(&self, key: &str) -> bool {
         self.get(key).is_some()
     }
@@ -196,6 +217,15 @@ impl Profile {
     /// Looks up `key` in the indented block under `s3 =`.
     pub(super) fn get_for_s3(&self, key: &str) -> Option<&str> {
         profile_syntax::value_in_table(self.get("s3")?, key)
+    }
+
+    /// Returns the `endpoint_url` under `s3 =` or `s3api =`, and the name of its block. The AWS CLI
+    /// uses it if it has the endpoint plugin, and the SDKs never do.
+    pub(super) fn plugin_endpoint(&self) -> Option<(&'static str, &str)> {
+        ["s3", "s3api"].into_iter().find_map(|block| {
+            let endpoint = profile_syntax::value_in_lines(self.get(block)?, "endpoint_url")?;
+            if endpoint.is_empty() { None } else { Some((block, without_comment(endpoint))) }
+        })
     }
 
     /// Looks up `key` in the profile's `sso-session` section.
@@ -217,7 +247,7 @@ impl Profile {
         let for_service =
             table.and_then(|table| profile_syntax::value_in_table(table, "endpoint_url"));
         let candidates = [for_service, self.get("endpoint_url")];
-        Ok(candidates.into_iter().flatten().find(|endpoint| !endpoint.is_empty()))
+        Ok(candidates.into_iter().flatten().map(without_comment).find(|url| !url.is_empty()))
     }
 
     /// Looks up a setting in its environment variable (`AWS_` plus the key in uppercase), then in
@@ -227,7 +257,8 @@ impl Profile {
         variable.or(self.get(key)).map(str::to_owned)
     }
 
-    /// Whether a boolean [`setting`](Self::setting) is enabled.
+    /// Whether a boolean [`setting`](Self::setting) is enabled. As in boto3, `true # comment` isn't,
+    /// or we could use another server than it does.
     pub(super) fn is_on(&self, key: &str) -> bool {
         self.setting(key).is_some_and(|value| is_true(&value))
     }
@@ -244,63 +275,70 @@ pub(super) fn command_words(command: &str) -> Option<Vec<String>> {
     profile_syntax::words(command, if cfg!(windows) { Quoting::Windows } else { Quoting::Posix })
 }
 
-/// Returns the path of a legacy credentials file (from boto 2 or the original EC2 tools) that has
-/// keys, if there is one. boto3 still prefers those keys to the host's role.
+/// Returns the `[Credentials]` section of boto 2's configuration, if it has keys. boto3 still
+/// prefers those keys to the host's role.
 ///
 /// # Errors
-/// Fails if such a file is malformed.
-pub(super) fn obsolete_file_with_keys(variables: &Variables) -> Result<Option<String>, String> {
-    if let Some(path) = variables.get("AWS_CREDENTIAL_FILE") {
-        return Ok(Some(path.to_owned()));
-    }
-    let paths = match variables.exact("BOTO_CONFIG") {
-        Some(path) => vec![path.to_owned()],
-        None => vec!["/etc/boto.cfg".to_owned(), "~/.boto".to_owned()],
+/// Fails if such a file is malformed or too large.
+pub(super) fn boto_keys(variables: &Variables) -> Result<Option<Section>, String> {
+    let files = match variables.exact("BOTO_CONFIG") {
+        Some(file) => vec![file],
+        None => vec!["/etc/boto.cfg", "~/.boto"],
     };
-    for path in paths {
-        let keys = titled(read(with_home(variables, &path).as_deref())?, "Credentials");
-        if keys.is_some_and(|keys| keys.contains_key("aws_access_key_id")) {
-            return Ok(Some(path));
+    for file in files {
+        let keys = titled(read(expanded(variables, file).as_deref())?, "Credentials");
+        if keys.as_ref().is_some_and(|keys| keys.contains_key("aws_access_key_id")) {
+            return Ok(keys);
         }
     }
     Ok(None)
+}
+
+/// Returns the file that `path` names, as written if that exists, and otherwise after expansion.
+pub(super) fn expanded(variables: &Variables, path: &str) -> Option<PathBuf> {
+    if let Some(below_home) = path.strip_prefix("~/")
+        && let Some(file) = variables.home().map(|home| home.join(below_home))
+        && file.exists()
+    {
+        return Some(file);
+    }
+    if !path.starts_with("~/") && Path::new(path).exists() {
+        return Some(path.into());
+    }
+    paths::expand(variables, path)
 }
 
 /// Returns the path in the variable `name`, or `default` if it's unset. An empty variable means no
 /// file.
 ///
 /// # Errors
-/// Fails if the path relies on `$NAME` or `~USER`, which boto3 expands and we don't. Treating the
-/// file as missing would make us fall through to a different server or identity.
+/// Fails if the path has a `$NAME` or `~USER` that doesn't exist. Treating the file as missing would
+/// make us fall through to a different server or identity.
 fn file_path(variables: &Variables, name: &str, default: &str) -> Result<Option<PathBuf>, String> {
     let text = variables.exact(name).unwrap_or(default);
-    let path = with_home(variables, text);
-    let has_variable = text.contains('$') || (cfg!(windows) && text.contains('%'));
-    if let Some(path) = &path
-        && (has_variable || path.to_string_lossy().starts_with('~'))
-        && !path.exists()
-    {
+    let path = expanded(variables, text);
+    let only_lacks_home = text.starts_with("~/") && variables.home().is_none();
+    if path.is_none() && !only_lacks_home {
         return Err(format!(
-            "leaselock does not expand $NAME or ~USER in {name}: write the full path"
+            "{name} has a $NAME or ~USER that does not exist: write the full path"
         ));
     }
     Ok(path)
 }
 
-/// Expands a leading `~/` to the home directory. Returns `None` if the path needs a home directory
-/// and there isn't one.
-fn with_home(variables: &Variables, path: &str) -> Option<PathBuf> {
-    // On Windows, a backslash may follow the tilde.
-    match path.strip_prefix('~').and_then(|rest| rest.strip_prefix(std::path::is_separator)) {
-        Some(below_home) => Some(variables.home()?.join(below_home)),
-        None => Some(path.into()),
-    }
-}
-
 /// Reads and parses a file. Like the AWS tools, treats an unreadable file as empty.
 fn read(path: Option<&Path>) -> Result<Vec<(String, Section)>, String> {
     let Some(path) = path else { return Ok(Vec::new()) };
-    let Ok(bytes) = std::fs::read(path) else { return Ok(Vec::new()) };
+    let bytes =
+        fs::File::open(path).and_then(|file| text_file::read_unvalidated(file, MAX_FILE_SIZE));
+    let bytes = match bytes {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == ErrorKind::FileTooLarge => {
+            return Err(format!("the file {} cannot be read: {error}", path.display()));
+        }
+        Err(_) => return Ok(Vec::new()),
+    };
+    // A letter in another encoding does no harm in a comment, or in a profile that we don't use.
     profile_syntax::sections(&String::from_utf8_lossy(&bytes)).map_err(|malformed| {
         format!("{} is malformed: line {} {}", path.display(), malformed.line, malformed.fault)
     })

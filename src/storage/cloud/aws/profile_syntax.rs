@@ -2,8 +2,10 @@
 //!
 //! The format has no specification, and Amazon's own libraries parse it differently. We follow
 //! boto3 and the AWS CLI, which use Python's `configparser` and `shlex` modules. If we read even
-//! one line differently, the lock could end up on a different server from the data it protects. We
-//! also reject any file that they reject as malformed, since we could only guess what it means.
+//! one line differently, the lock could end up on a different server from the data it protects.
+//!
+//! They reject a file that repeats a section or a key. There we follow the AWS SDK for Rust, which
+//! merges the sections and uses the last value.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +16,8 @@ pub(super) type Section = BTreeMap<String, String>;
 /// The title of the section whose keys are inherited by all other sections in the file. Not to be
 /// confused with the lowercase `default` profile.
 const INHERITED: &str = "DEFAULT";
+
+const NOT_UTF_8: &str = "is not UTF-8 text: save the file as UTF-8";
 
 /// A syntax error. It doesn't quote the file, because any part of it may be a secret.
 #[derive(Debug, PartialEq, Eq)]
@@ -26,6 +30,7 @@ pub(super) struct Malformed {
 /// Parses a file into `(title, section)` pairs, in order of appearance.
 pub(super) fn sections(text: &str) -> Result<Vec<(String, Section)>, Malformed> {
     let mut sections = vec![(INHERITED.to_owned(), Section::new())];
+    let mut positions = BTreeMap::from([(INHERITED.to_owned(), 0)]);
     let mut current: Option<usize> = None;
     // The most recent key in the current section, and its indentation.
     let mut last_key: Option<(String, usize)> = None;
@@ -33,7 +38,7 @@ pub(super) fn sections(text: &str) -> Result<Vec<(String, Section)>, Malformed> 
     for (index, line) in text.replace("\r\n", "\n").split(['\n', '\r']).enumerate() {
         let malformed = |fault| Malformed { line: index + 1, fault };
         let content = line.trim();
-        // There are no inline comments: a `#` after a value is part of the value.
+        // A `#` after a value stays in the value. See `without_comment`.
         if content.is_empty() || content.starts_with(['#', ';']) {
             continue;
         }
@@ -54,27 +59,28 @@ pub(super) fn sections(text: &str) -> Result<Vec<(String, Section)>, Malformed> 
         }
 
         if let Some(title) = title_in(content) {
-            if title == INHERITED {
-                current = Some(0);
-            } else if sections.iter().any(|(other, _)| other == title) {
-                return Err(malformed("repeats the name of an earlier section"));
-            } else {
-                current = Some(sections.len());
+            // Titles that differ only in letters that we couldn't decode are different sections.
+            if title.contains(char::REPLACEMENT_CHARACTER) && positions.contains_key(title) {
+                return Err(malformed(NOT_UTF_8));
+            }
+            let position = *positions.entry(title.to_owned()).or_insert(sections.len());
+            if position == sections.len() {
                 sections.push((title.to_owned(), Section::new()));
             }
+            current = Some(position);
             last_key = None;
             continue;
         }
 
         let Some(current) = current else {
-            return Err(malformed("has text or a byte order mark before the first [section]"));
+            return Err(malformed(fault_of(content, "has text before the first [section]")));
         };
         let pair = content.split_once(['=', ':']).filter(|(key, _)| !key.is_empty());
-        let (key, value) = pair.ok_or_else(|| malformed("is neither [section] nor key = value"))?;
+        let Some((key, value)) = pair else {
+            return Err(malformed(fault_of(content, "is neither [section] nor key = value")));
+        };
         let key = key.trim_end().to_lowercase();
-        if sections[current].1.insert(key.clone(), value.trim_start().to_owned()).is_some() {
-            return Err(malformed("repeats a key of its section"));
-        }
+        sections[current].1.insert(key.clone(), value.trim_start().to_owned());
         last_key = Some((key, indentation));
     }
 
@@ -85,6 +91,31 @@ pub(super) fn sections(text: &str) -> Result<Vec<(String, Section)>, Malformed> 
         }
     }
     Ok(sections)
+}
+
+/// Returns what is wrong with a line that can't be parsed, which is `visible_fault` unless the line
+/// would look correct in an editor.
+fn fault_of(line: &str, visible_fault: &'static str) -> &'static str {
+    if line.contains('\0') {
+        NOT_UTF_8
+    } else if line.contains('\u{feff}') {
+        "has a byte order mark, as when two files are joined: remove it"
+    } else {
+        visible_fault
+    }
+}
+
+/// Removes the comment from a value such as `eu-west-1 # Ireland`.
+///
+/// The AWS SDK for Rust does this to every value, and boto3 to none. So use it only for a value
+/// that couldn't work with its comment, or an existing configuration would change its meaning.
+pub(super) fn without_comment(value: &str) -> &str {
+    // An indented line below the value may be a setting that the user expects us to follow.
+    if value.contains('\n') {
+        return value;
+    }
+    let mut before_signs = value.match_indices(['#', ';']).map(|(index, _)| &value[..index]);
+    before_signs.find(|before| before.ends_with([' ', '\t'])).map_or(value, str::trim_end)
 }
 
 /// Returns the text between a section title's brackets, without trimming it. Anything after the
@@ -102,10 +133,12 @@ fn is_table(value: &str) -> bool {
 
 /// Looks up `key` in a nested table. These keys are case-sensitive, and the last duplicate wins.
 pub(super) fn value_in_table<'a>(table: &'a str, key: &str) -> Option<&'a str> {
-    if !is_table(table) {
-        return None;
-    }
-    let mut pairs = table.lines().filter_map(|line| line.split_once('='));
+    if is_table(table) { value_in_lines(table, key) } else { None }
+}
+
+/// Like [`value_in_table`], but also accepts text on the first line, such as a comment.
+pub(super) fn value_in_lines<'a>(lines: &'a str, key: &str) -> Option<&'a str> {
+    let mut pairs = lines.lines().filter_map(|line| line.split_once('='));
     let (_, value) = pairs.rfind(|(name, _)| name.trim() == key)?;
     Some(value.trim())
 }
@@ -164,9 +197,9 @@ mod tests {
     #[test]
     fn fault_is_reported_with_its_line() {
         for (text, line, fault) in [
-            ("\u{feff}[a]", 1, "byte order mark"),
-            ("[a]\r\n\r\n[a]", 3, "repeats the name"),
-            ("[a]\nkey = 1\n# comment\nKEY: 2", 4, "repeats a key"),
+            ("[a]\r\n\r\n\u{feff}[b]", 3, "byte order mark"),
+            ("[\0a\0", 1, "UTF-8"),
+            ("[K\u{fffd}ln]\n[K\u{fffd}ln]", 2, "UTF-8"),
             ("[a]\rsecret", 2, "neither"),
             ("[a]\ns3 =\n  key: 1", 3, "has no ="),
         ] {

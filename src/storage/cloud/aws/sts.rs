@@ -14,7 +14,8 @@ use url::{Url, form_urlencoded};
 
 use crate::storage::cloud::aws::endpoints::{self, GLOBAL_REGION};
 use crate::storage::cloud::aws::profile::Profile;
-use crate::storage::cloud::settings::Settings;
+use crate::storage::cloud::aws::profile_syntax::without_comment;
+use crate::storage::cloud::settings::{Settings, without_quotes};
 
 /// The default role session name, which identifies us in the service's logs.
 const SESSION_NAME: &str = "leaselock";
@@ -70,10 +71,11 @@ impl TokenService {
         settings: &Settings<AmazonS3ConfigKey>,
         profile: &Profile,
     ) -> std::result::Result<Self, String> {
-        let region = settings.get("aws_region").or(settings.get("aws_default_region"));
+        let region = endpoints::region_in(settings);
+        let fips = endpoints::uses_fips(settings, profile);
         let (endpoint, signing_region) = match configured_endpoint(settings, profile)? {
             Some(endpoint) => (endpoint, region.unwrap_or("us-east-1")),
-            None => amazon_endpoint(region.unwrap_or(GLOBAL_REGION), profile)?,
+            None => amazon_endpoint(region.unwrap_or(GLOBAL_REGION), fips, profile)?,
         };
 
         // Reject whitespace, because the URL parser would drop a line break and make the file's
@@ -216,30 +218,30 @@ fn configured_endpoint(
         return Ok(None);
     }
     match settings.get(SETTING).or(settings.variables().get("AWS_ENDPOINT_URL")) {
-        Some(endpoint) => Ok(Some(endpoint.to_owned())),
-        None => Ok(profile.endpoint("sts")?.map(str::to_owned)),
+        Some(endpoint) => Ok(Some(without_quotes(endpoint).to_owned())),
+        None => Ok(profile.endpoint("sts")?.map(without_quotes).map(str::to_owned)),
     }
 }
 
 /// Returns the AWS STS endpoint for `region`, and the region to sign its requests for.
 fn amazon_endpoint<'a>(
     region: &'a str,
+    fips: bool,
     profile: &Profile,
 ) -> std::result::Result<(String, &'a str), String> {
-    let fips = profile.is_on("use_fips_endpoint");
     let dual_stack = profile.is_on("use_dualstack_endpoint");
-    let is_legacy = match profile.setting("sts_regional_endpoints").as_deref() {
-        None | Some("" | "regional") => false,
-        Some("legacy") => LEGACY_REGIONS.contains(&region),
-        Some(_) => return Err("sts_regional_endpoints must be regional or legacy".to_owned()),
+    let mode = profile.setting("sts_regional_endpoints").unwrap_or_default().to_ascii_lowercase();
+    let is_legacy = match without_comment(&mode) {
+        "" | "regional" => false,
+        "legacy" => LEGACY_REGIONS.contains(&region),
+        _ => return Err("sts_regional_endpoints must be regional or legacy".to_owned()),
     };
 
     if (region == GLOBAL_REGION || is_legacy) && !fips && !dual_stack {
         return Ok(("https://sts.amazonaws.com".to_owned(), "us-east-1"));
     }
-    if region == GLOBAL_REGION {
-        return Err("a role needs a region with FIPS or dual stack: set AWS_REGION".to_owned());
-    }
+    // The global endpoint has no FIPS or dual-stack host, so use those of its region.
+    let region = if region == GLOBAL_REGION { "us-east-1" } else { region };
     // The standard GovCloud hosts are already FIPS validated.
     let has_fips_host = fips && (dual_stack || !region.starts_with("us-gov-"));
     let service = if has_fips_host { "sts-fips" } else { "sts" };

@@ -2,8 +2,8 @@
 //!
 //! The entry point is [`open`], which also selects the credential source.
 //!
-//! - [`credentials`] fetches tokens from the Azure CLI. All other sources are left to
-//!   `object_store`.
+//! - [`credentials`] fetches tokens from the Azure CLI and for a workload identity. All other
+//!   sources are left to `object_store`.
 //! - [`location`] resolves the account and the container.
 //! - [`connection_string`] converts a connection string into settings.
 
@@ -18,7 +18,7 @@ use proto::types::error::Result;
 use url::Url;
 
 use crate::storage::backend::{Backend, BucketListing, OpenedStore};
-use crate::storage::cloud::azure::credentials::AzureCommand;
+use crate::storage::cloud::azure::credentials::{AzureCommand, WorkloadIdentity};
 use crate::storage::cloud::azure::location::EMULATOR_ACCOUNT;
 use crate::storage::cloud::build::{build_store, configured_builder, finish};
 use crate::storage::cloud::credentials::Source;
@@ -65,12 +65,6 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
 
     // Credentials aren't fetched until the first request, so missing credentials usually don't
     // cause an error here.
-    let mut source: Option<Box<dyn Source<AzureCredential>>> = None;
-    if settings.is_on("azure_storage_use_emulator") {
-        builder = for_emulator(builder, &settings);
-    } else if let Some(command) = AzureCommand::if_chosen(&settings) {
-        source = Some(Box::new(command));
-    }
     let clients = HttpClients::new(options)?;
     let connector =
         CredentialConnector::new(options.clock.clone(), clients, settings.is_on("allow_http"));
@@ -78,6 +72,16 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
         connector.on_metadata_service_named();
     }
     let diagnosis = Diagnosis::new(&settings);
+    let mut source: Option<Box<dyn Source<AzureCredential>>> = None;
+    if settings.is_on("azure_storage_use_emulator") {
+        builder = for_emulator(builder, &settings);
+    } else if let Some(command) = AzureCommand::if_chosen(&settings) {
+        source = Some(Box::new(command));
+    } else if let Some(identity) =
+        WorkloadIdentity::if_chosen(&settings, &diagnosis, &connector, &options.clock)
+    {
+        source = Some(Box::new(identity));
+    }
     let built = build_store!(builder, options, source, connector, CREDENTIAL_HELP, diagnosis);
     let built = finish(built, &diagnosis, &settings)?;
 

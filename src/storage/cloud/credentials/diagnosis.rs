@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use proto::types::error::{Error, ErrorKind, chain, with_causes};
 
-use crate::storage::cloud::http::clients::NO_ROOTS;
 use crate::storage::cloud::http::options::InvalidOption;
 use crate::storage::cloud::settings::Settings;
 
@@ -42,18 +41,6 @@ const MISTAKES: &[Mistake] = &[
         fault: "its private_key is not a valid RSA key in PEM format",
         hint: "use the JSON exactly as Google issued it, with each line break in private_key \
                written as \\n",
-    },
-    Mistake {
-        phrases: &["Unable to open service account file"],
-        settings: GOOGLE_KEYS,
-        fault: "it cannot be read",
-        hint: "check that the file exists, and that this user can read it",
-    },
-    Mistake {
-        phrases: &["One of service account path or service account key"],
-        settings: &["google_service_account_key"],
-        fault: "GOOGLE_SERVICE_ACCOUNT or its option also names a key",
-        hint: "remove one of them",
     },
     Mistake {
         phrases: &["Invalid Access Key"],
@@ -168,11 +155,9 @@ impl Diagnosis {
 
     /// Converts a builder's error into one that quotes no setting, and has no cause that could.
     pub(in crate::storage::cloud) fn explain(&self, error: &object_store::Error) -> Error {
-        let text = with_causes(error);
-        if text.contains(NO_ROOTS) {
-            let hint = "install the package ca-certificates, or set SSL_CERT_FILE to a file of \
-                        root certificates";
-            return Error::new(ErrorKind::InvalidUrl, NO_ROOTS).with_hint(hint);
+        // Our own errors, such as the one for missing root certificates, are safe to show.
+        if let Some(own) = chain(error).find_map(|cause| cause.downcast_ref::<Error>()) {
+            return own.clone();
         }
         if let Some(option) = chain(error).find_map(|cause| cause.downcast_ref::<InvalidOption>()) {
             let origin = self.origin(option.key.as_ref());
@@ -186,6 +171,7 @@ impl Diagnosis {
         }
 
         // The builder's error for a boolean has the value, but not the setting's name.
+        let text = with_causes(error);
         let mut switches = Vec::new();
         for (name, value) in &self.values {
             if text.contains(&format!("\"{value}\" as boolean")) {

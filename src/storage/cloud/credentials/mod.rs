@@ -5,7 +5,8 @@
 //! - Our own sources, in `credentials.rs` under `aws/`, `azure/` and `gcp/`. Some use `reqsign` to
 //!   support what `object_store` doesn't: the AWS config files and Google's federated logins. The
 //!   rest (Google's metadata service and the `az` command) replace `object_store` providers that
-//!   would read the process's environment variables instead of the store's.
+//!   would read the process's environment variables instead of the store's. Those that use
+//!   [`oauth`] replace providers that wouldn't read their file through [`secret_file`].
 //! - The application's own [`callback`].
 //! - For everything else, an `object_store` provider wrapped in a [`ProviderSource`].
 //!
@@ -22,22 +23,29 @@ pub(super) mod cache;
 mod callback;
 pub(super) mod client;
 pub(super) mod diagnosis;
+#[cfg(any(feature = "azure-base", feature = "gcp-base"))]
+pub(super) mod oauth;
 pub(super) mod program;
 pub(super) mod reauthenticate;
 #[cfg(any(feature = "aws-base", feature = "gcp-base"))]
 pub(super) mod reqsign;
 #[cfg(any(feature = "aws-base", feature = "gcp-base"))]
 pub(super) mod reqsign_errors;
+pub(super) mod secret_file;
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use object_store::CredentialProvider;
+use object_store::client::HttpClient;
 use proto::types::error::with_causes;
 
 use crate::runtime::clock::WallTime;
 use crate::runtime::mutex::Mutex;
+use crate::storage::cloud::credentials::client::CredentialConnector;
 use crate::storage::cloud::credentials::diagnosis::Diagnosis;
+use crate::storage::cloud::http::options::client_options;
+use crate::storage::cloud::settings::Settings;
 use crate::storage::config::credentials::RefreshReason;
 
 /// The advice shown when a source that this process has used disappears.
@@ -99,16 +107,13 @@ impl<C: 'static> ProviderSource<C> {
 
     /// Returns why the provider failed. As in [`Diagnosis`], its error only selects our sentence,
     /// except for a failed request, whose response our HTTP client has already redacted.
-    fn explain(&self, error: &object_store::Error) -> String {
+    fn explain(error: &object_store::Error) -> String {
         let text = match error {
             // Leave out the "Generic … error" prefix.
             object_store::Error::Generic { source, .. } => with_causes(&**source),
             other => with_causes(other),
         };
-        if text.starts_with("Error reading federated token file") {
-            let origin = self.diagnosis.origin("azure_federated_token_file");
-            format!("{origin} does not name a readable text file")
-        } else if !text.starts_with("Error performing token request") {
+        if !text.starts_with("Error performing token request") {
             "the credential service's response has no usable token: check its address".to_owned()
         } else if text.contains("Invalid Header Value") {
             // All other headers come from settings, which we've already validated.
@@ -129,9 +134,22 @@ impl<C: Send + Sync + 'static> Source<C> for ProviderSource<C> {
             *self.provider.lock() = renewed;
         }
         let provider = Arc::clone(&*self.provider.lock());
-        let credentials = provider.get_credential().await.map_err(|error| self.explain(&error))?;
+        let credentials = provider.get_credential().await.map_err(|error| Self::explain(&error))?;
         Ok(Fetched { credentials, expiry: Expiry::Hidden })
     }
+}
+
+/// Creates a client with the same options as the store's client, so that token services are reached
+/// the same way (through the same proxy, for example).
+fn service_client<K>(connector: &CredentialConnector, settings: &Settings<K>) -> HttpClient {
+    let mut options = client_options();
+    for setting in settings.iter() {
+        // Skip settings that aren't HTTP client options.
+        if let Ok(key) = setting.name.parse() {
+            options = options.with_config(key, &setting.value);
+        }
+    }
+    connector.client(options)
 }
 
 /// Checks that a bearer token can be sent in a header, and returns it.

@@ -5,6 +5,8 @@ use std::process::{Command, Stdio};
 use std::thread;
 
 use crate::platform;
+use crate::storage::cloud::credentials::secret_file::MAX_SIZE;
+use crate::storage::config::text_file;
 
 pub(in crate::storage::cloud) struct Output {
     pub(in crate::storage::cloud) status: i32,
@@ -28,12 +30,10 @@ pub(in crate::storage::cloud) async fn run(mut command: Command) -> io::Result<O
 /// That's safe because the output still has to be a valid set of credentials.
 fn output_of(command: &mut Command) -> io::Result<Output> {
     fn read_all(pipe: Option<impl Read>) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
         // Always `Some`, because both streams are piped below.
-        if let Some(mut pipe) = pipe {
-            pipe.read_to_end(&mut bytes)?;
-        }
-        Ok(bytes)
+        let Some(pipe) = pipe else { return Ok(Vec::new()) };
+        text_file::read_unvalidated(pipe, MAX_SIZE)
+            .map_err(|error| io::Error::other(format!("its output cannot be read: {error}")))
     }
 
     let mut child =
@@ -43,6 +43,10 @@ fn output_of(command: &mut Command) -> io::Result<Output> {
     let stderr_pipe = child.stderr.take();
     let stderr_reader = thread::Builder::new().spawn(move || read_all(stderr_pipe));
     let stdout = read_all(child.stdout.take());
+    if stdout.is_err() {
+        // The program may not notice that we've closed its pipe. It may also have exited already.
+        let _ = child.kill();
+    }
 
     // Wait for the child before reporting any pipe errors, so that we don't leave a zombie.
     let status = match child.wait() {
@@ -53,7 +57,8 @@ fn output_of(command: &mut Command) -> io::Result<Output> {
         Err(error) if platform::is_already_reaped(&error) => 0,
         Err(error) => return Err(error),
     };
+    let stdout = stdout?;
     // Joining only fails if the reader panicked. We can ignore that: the credentials are on stdout.
     let stderr = stderr_reader?.join().unwrap_or_else(|_| Ok(Vec::new()))?;
-    Ok(Output { status, stdout: stdout?, stderr })
+    Ok(Output { status, stdout, stderr })
 }

@@ -1,4 +1,4 @@
-//! Google credential sources that don't need a long-lived key.
+//! Google's credential files and its metadata service.
 //!
 //! With *workload identity federation*, a job exchanges a token from its own platform, such as
 //! GitHub Actions, for a Google token. With *impersonation*, a user's credentials are exchanged for
@@ -12,21 +12,27 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use object_store::gcp::{GcpCredential, GoogleConfigKey};
+use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder, GoogleConfigKey};
+use proto::types::error::{Error, ErrorKind};
 use reqsign_core::{Context, HttpSend, ProvideCredential};
 use reqsign_google::FileCredentialProvider;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::runtime::clock::Clock;
+use crate::runtime::mutex::Mutex;
 use crate::storage::cloud::credentials::client::CredentialConnector;
+use crate::storage::cloud::credentials::diagnosis::{Diagnosis, json_fault};
+use crate::storage::cloud::credentials::oauth::TokenEndpoint;
 use crate::storage::cloud::credentials::reqsign::{self, Http};
 use crate::storage::cloud::credentials::reqsign_errors::explain;
-use crate::storage::cloud::credentials::{Expiry, Fetched, Source, checked_token};
+use crate::storage::cloud::credentials::{
+    Expiry, Fetched, ProviderSource, Source, checked_token, secret_file,
+};
 use crate::storage::cloud::settings::Settings;
 use crate::storage::config::credentials::RefreshReason;
 
-/// The credential file types (the `type` field) that this module handles.
-const TYPES: [&str; 2] = ["external_account", "impersonated_service_account"];
+/// Where a user's refresh token is exchanged for an access token.
+const USER_TOKEN_URL: &str = "https://accounts.google.com/o/oauth2/token";
 
 /// The metadata service's host name, then its IP address as a fallback if the name doesn't resolve.
 const USUAL_METADATA_HOSTS: [&str; 2] = ["metadata.google.internal", "169.254.169.254"];
@@ -38,6 +44,135 @@ pub(super) fn base_url_in(key: &str) -> Option<String> {
     key.get("gcs_base_url")?.as_str().map(str::to_owned)
 }
 
+/// A file with a service account key or other credentials.
+#[derive(Clone)]
+pub(super) struct CredentialFile {
+    path: String,
+    /// Names the file and its setting, for errors.
+    origin: String,
+}
+
+/// The content of an application default credentials file.
+#[derive(Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub(super) enum Login {
+    ServiceAccount(Key),
+    AuthorizedUser(User),
+    ExternalAccount {},
+    ImpersonatedServiceAccount {},
+}
+
+/// The fields of a service account key that count in application default credentials.
+#[derive(Deserialize, Serialize)]
+pub(super) struct Key {
+    private_key: String,
+    private_key_id: String,
+    client_email: String,
+}
+
+#[derive(Clone, Deserialize)]
+pub(super) struct User {
+    client_id: String,
+    client_secret: String,
+    refresh_token: String,
+}
+
+impl CredentialFile {
+    pub(super) fn new(path: &str, origin: String) -> Self {
+        Self { path: path.to_owned(), origin }
+    }
+
+    pub(super) fn text(&self) -> Result<String, Error> {
+        secret_file::text_of(self.path.as_ref()).map_err(|error| self.invalid(&error.to_string()))
+    }
+
+    pub(super) fn login(&self) -> Result<Login, Error> {
+        serde_json::from_str(&self.text()?).map_err(|error| {
+            self.invalid(&format!("it is not a Google credentials file: {}", json_fault(&error)))
+        })
+    }
+
+    /// Returns the service account key in an application default credentials file, as JSON.
+    pub(super) fn default_key(&self) -> Result<String, Error> {
+        match self.login()? {
+            Login::ServiceAccount(key) => Ok(serde_json::json!(key).to_string()),
+            _ => Err(self.changed_type()),
+        }
+    }
+
+    fn invalid(&self, fault: &str) -> Error {
+        Error::new(ErrorKind::InvalidUrl, format!("{} is invalid: {fault}", self.origin))
+            .with_hint("use the JSON file exactly as Google issued it")
+    }
+
+    fn changed_type(&self) -> Error {
+        let message = format!("{} now holds a different type of credentials", self.origin);
+        Error::new(ErrorKind::InvalidUrl, message).with_hint("open the store again")
+    }
+}
+
+/// Returns a source that signs its own tokens with the key from `read_key`. The key is read again
+/// when the store rejects a token.
+///
+/// # Errors
+/// Fails if the key can't be read, or is invalid.
+pub(super) fn key_source(
+    read_key: impl Fn() -> Result<String, Error> + Send + Sync + 'static,
+    builder: &GoogleCloudStorageBuilder,
+    connector: &CredentialConnector,
+    diagnosis: &Diagnosis,
+) -> Result<ProviderSource<GcpCredential>, Error> {
+    let builder = builder.clone().with_http_connector(connector.clone());
+    let make = move || {
+        let key = read_key()
+            .map_err(|error| object_store::Error::Generic { store: "GCS", source: error.into() })?;
+        Ok(builder.clone().with_service_account_key(key).build()?.credentials().clone())
+    };
+    ProviderSource::built_in(make, diagnosis.clone()).map_err(|error| diagnosis.explain(&error))
+}
+
+/// Fetches tokens for the user who ran `gcloud auth application-default login`.
+pub(super) struct UserLogin {
+    file: CredentialFile,
+    user: Mutex<User>,
+    endpoint: TokenEndpoint,
+}
+
+impl UserLogin {
+    pub(super) fn new(
+        file: CredentialFile,
+        user: User,
+        settings: &Settings<GoogleConfigKey>,
+        connector: &CredentialConnector,
+        clock: &Arc<dyn Clock>,
+    ) -> Self {
+        let endpoint = TokenEndpoint::new(USER_TOKEN_URL.to_owned(), settings, connector, clock);
+        Self { file, user: Mutex::new(user), endpoint }
+    }
+}
+
+#[async_trait]
+impl Source<GcpCredential> for UserLogin {
+    async fn fetch(&self, refresh_reason: RefreshReason) -> Result<Fetched<GcpCredential>, String> {
+        // The user may have logged in again.
+        if refresh_reason == RefreshReason::Refused {
+            match self.file.login().map_err(|error| error.to_string())? {
+                Login::AuthorizedUser(user) => *self.user.lock() = user,
+                _ => return Err(self.file.changed_type().to_string()),
+            }
+        }
+        let user = self.user.lock().clone();
+        let form = [
+            ("grant_type", "refresh_token"),
+            ("client_id", user.client_id.as_str()),
+            ("client_secret", user.client_secret.as_str()),
+            ("refresh_token", user.refresh_token.as_str()),
+        ];
+        let (bearer, expiry) = self.endpoint.request(&form).await?;
+        Ok(Fetched { credentials: Arc::new(GcpCredential { bearer }), expiry })
+    }
+}
+
 /// A token exchange described by a credential file.
 pub(super) struct TokenExchange {
     path: String,
@@ -45,24 +180,18 @@ pub(super) struct TokenExchange {
 }
 
 impl TokenExchange {
-    /// Returns `None` if the file at `path` has a different type or can't be read. `object_store`
-    /// then either uses the file or reports what's wrong with it.
-    pub(super) fn of_file(
-        path: &str,
+    pub(super) fn new(
+        file: CredentialFile,
         settings: &Settings<GoogleConfigKey>,
         connector: &CredentialConnector,
-    ) -> Option<Self> {
-        let file: serde_json::Value = serde_json::from_slice(&std::fs::read(path).ok()?).ok()?;
-        if !TYPES.contains(&file["type"].as_str()?) {
-            return None;
-        }
+    ) -> Self {
         let variables = settings.variables();
         let context = reqsign::context(
             variables,
             reqsign::environment(variables),
             Http::new(connector, settings),
         );
-        Some(Self { path: path.to_owned(), context })
+        Self { path: file.path, context }
     }
 }
 

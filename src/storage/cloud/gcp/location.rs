@@ -15,7 +15,8 @@ use crate::storage::cloud::settings::Settings;
 
 const GOOGLE: &str = "storage.googleapis.com";
 
-/// Sets the bucket and endpoint on `builder`, which must already have `settings` applied.
+/// Sets the bucket and endpoint on `builder`, which must already have `settings` applied. `key` is
+/// the service account key as JSON, if a setting has one or names its file.
 ///
 /// Returns the builder, the store's address, and the endpoint for requests that we send ourselves.
 /// The address is hashed into the store's identity. Its `server` isn't used to route requests, but
@@ -27,6 +28,7 @@ pub(super) fn locate(
     url: &Url,
     builder: GoogleCloudStorageBuilder,
     settings: &Settings<GoogleConfigKey>,
+    key: Option<&str>,
 ) -> Result<(GoogleCloudStorageBuilder, StoreAddress, String)> {
     let host = url.host_str().unwrap_or_default();
     let mut address = StoreAddress::new(url, GOOGLE.to_owned(), host, url.path())?;
@@ -46,8 +48,8 @@ pub(super) fn locate(
         // The builder adds its own slash. A double slash would change the request paths, and we
         // wouldn't find the records that other processes use.
         base_url = without_last_slash(&endpoint);
-    } else if let Some(key) = service_account_key(settings)
-        && let Some(server) = base_url_in(&key)
+    } else if let Some(key) = key
+        && let Some(server) = base_url_in(key)
     {
         parse_endpoint(url, &server)?;
 
@@ -58,25 +60,10 @@ pub(super) fn locate(
         //
         // A key that names no server isn't used this way. It leads to Google, where a bucket must
         // count as one store whichever key is used.
-        address.server = key;
+        key.clone_into(&mut address.server);
         base_url = server;
     }
     // Always set the endpoint, so that the store's requests and our own go to the same server.
     let builder = builder.with_base_url(&base_url).with_bucket_name(&address.bucket);
     Ok((builder, address, base_url))
-}
-
-/// Returns the service account key as JSON, from the key file or else from the inline setting.
-/// Returns `None` if neither is set, as with `gcloud` or host credentials. The server is then
-/// Google's.
-///
-/// An unreadable file isn't an error here. `Settings::load` has already rejected a file that can't
-/// be opened, and the builder reports any other problem when it reads the file itself.
-fn service_account_key(settings: &Settings<GoogleConfigKey>) -> Option<String> {
-    if let Some(file) = settings.get("google_service_account")
-        && let Ok(key) = std::fs::read_to_string(file)
-    {
-        return Some(key);
-    }
-    settings.get("google_service_account_key").map(str::to_owned)
 }

@@ -24,7 +24,9 @@ use crate::storage::cloud::credentials::client::CredentialConnector;
 use crate::storage::cloud::credentials::diagnosis::Diagnosis;
 use crate::storage::cloud::credentials::{RESTART_ADVICE, Source};
 use crate::storage::cloud::delete::{Google, deleter};
-use crate::storage::cloud::gcp::credentials::{MetadataService, TokenExchange};
+use crate::storage::cloud::gcp::credentials::{
+    CredentialFile, Login, MetadataService, TokenExchange, UserLogin, key_source,
+};
 use crate::storage::cloud::http::clients::HttpClients;
 use crate::storage::cloud::settings::{ProviderVariables, Rank, Settings};
 use crate::storage::config::options::OpenOptions;
@@ -62,28 +64,45 @@ pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<Opene
     // Settings come from environment variables and options. Options take precedence.
     let mut settings = Settings::load(&VARIABLES, &options.variables, &options.store_options)?;
     let is_emulator = add_emulator(&mut settings)?;
+    let mut diagnosis = Diagnosis::new(&settings);
+    let key_file = key_file(&settings, &diagnosis)?;
+    let key = key_file.as_ref().map(CredentialFile::text).transpose()?;
+    let key = key.as_deref().or(settings.get("google_service_account_key"));
     let builder = configured_builder!(GoogleCloudStorageBuilder, settings);
-    let (mut builder, address, base_url) = location::locate(url, builder, &settings)?;
+    let (mut builder, address, base_url) = location::locate(url, builder, &settings, key)?;
 
     // Credentials aren't fetched until the first request, so missing credentials usually don't
     // cause an error here.
     let clients = HttpClients::new(options)?;
     let connector =
         CredentialConnector::new(options.clock.clone(), clients, settings.is_on("allow_http"));
-    let mut diagnosis = Diagnosis::new(&settings);
     let mut source: Option<Box<dyn Source<GcpCredential>>> = None;
-    if !EXPLICIT_CREDENTIALS.iter().any(|login| settings.contains(login)) {
+    if let Some(file) = key_file {
+        source = Some(Box::new(key_source(move || file.text(), &builder, &connector, &diagnosis)?));
+    } else if options.credentials.is_none()
+        && !EXPLICIT_CREDENTIALS.iter().any(|login| settings.contains(login))
+    {
         if is_emulator || settings.is_on("google_skip_signature") {
             // Like Google's libraries, don't send a real token to an emulator. We have to set an
             // empty one, because `object_store` fetches a token for every write even when signing
             // is disabled.
             builder = builder.with_bearer_token("");
-        } else if let Some(file) = default_credentials_file(&settings)? {
-            if let Some(exchange) = TokenExchange::of_file(&file, &settings, &connector) {
-                source = Some(Box::new(exchange));
-            }
-            diagnosis.add_default_credentials(&file);
-            builder = builder.with_application_credentials(file);
+        } else if let Some(path) = default_credentials_file(&settings)? {
+            diagnosis.add_default_credentials(&path);
+            let file =
+                CredentialFile::new(&path, diagnosis.origin("google_application_credentials"));
+            source = Some(match file.login()? {
+                Login::ServiceAccount(_) => {
+                    let read_key = move || file.default_key();
+                    Box::new(key_source(read_key, &builder, &connector, &diagnosis)?)
+                }
+                Login::AuthorizedUser(user) => {
+                    Box::new(UserLogin::new(file, user, &settings, &connector, &options.clock))
+                }
+                Login::ExternalAccount {} | Login::ImpersonatedServiceAccount {} => {
+                    Box::new(TokenExchange::new(file, &settings, &connector))
+                }
+            });
         } else {
             source = Some(Box::new(MetadataService::new(&settings, &connector, &options.clock)));
         }
@@ -104,6 +123,24 @@ pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<Opene
         prefix: address.prefix,
         limiter: Some(options.new_limiter()),
     })
+}
+
+/// Returns the service account's key file, if a setting names one.
+///
+/// # Errors
+/// Fails if another setting holds a key too.
+fn key_file(
+    settings: &Settings<GoogleConfigKey>,
+    diagnosis: &Diagnosis,
+) -> Result<Option<CredentialFile>> {
+    let Some(path) = settings.get("google_service_account") else { return Ok(None) };
+    let origin = diagnosis.origin("google_service_account");
+    if settings.contains("google_service_account_key") {
+        let other = diagnosis.origin("google_service_account_key");
+        let message = format!("{origin} and {other} both hold a key");
+        return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint("remove one of them"));
+    }
+    Ok(Some(CredentialFile::new(path, origin)))
 }
 
 /// Points the store at the emulator in `STORAGE_EMULATOR_HOST`, as Google's libraries do. A setting

@@ -5,16 +5,15 @@
 //! through the process's environment variables instead of the store's, and would always read all of
 //! them.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use proto::types::error::{Error, ErrorKind, Result};
 use reqwest::Certificate;
-use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 
 use crate::runtime::variables::Variables;
+use crate::storage::cloud::http::ca_files::{CaSource, certificates_in};
+use crate::storage::config::text_file;
 
 /// Whether the system's roots are stored in files that we have to read.
 pub(super) const ROOTS_ARE_FILES: bool =
@@ -48,8 +47,8 @@ pub(in crate::storage::cloud) enum SystemRoots {
 
 /// The locations of the system's root certificates.
 pub(in crate::storage) struct RootFiles {
-    bundle: Option<PathBuf>,
-    folders: Vec<PathBuf>,
+    bundle: Option<CaSource>,
+    folders: Vec<CaSource>,
 }
 
 impl RootFiles {
@@ -58,25 +57,33 @@ impl RootFiles {
         let bundle = variables.path("SSL_CERT_FILE");
         let folders = variables.path("SSL_CERT_DIR");
         if bundle.is_some() || folders.is_some() {
-            let folders = folders.iter().flat_map(std::env::split_paths).collect();
-            return Self { bundle, folders };
+            let folders = folders.iter().flat_map(std::env::split_paths);
+            return Self {
+                bundle: bundle.map(|path| CaSource::file(path, "SSL_CERT_FILE")),
+                folders: folders.map(|path| CaSource::folder(path, "SSL_CERT_DIR")).collect(),
+            };
         }
+        let mut bundles = BUNDLES.into_iter().map(PathBuf::from).map(CaSource::of_system);
+        let folders = openssl_probe::candidate_cert_dirs().map(PathBuf::from);
         Self {
-            bundle: BUNDLES.into_iter().map(PathBuf::from).find(|path| has_content(path)),
-            folders: openssl_probe::candidate_cert_dirs().map(PathBuf::from).collect(),
+            bundle: bundles.find(CaSource::has_content),
+            folders: folders.map(CaSource::of_system).collect(),
         }
     }
 
     /// Whether this system needs root certificate files but has none. This is fast, because it
     /// doesn't read any of the files.
     pub(in crate::storage) fn are_missing(variables: &Variables) -> bool {
+        ROOTS_ARE_FILES && !Self::sources(variables).iter().any(CaSource::has_content)
+    }
+
+    /// Returns the files and directories that we would read.
+    pub(super) fn sources(variables: &Variables) -> Vec<CaSource> {
         if !ROOTS_ARE_FILES {
-            return false;
+            return Vec::new();
         }
-        let Self { bundle, folders, .. } = Self::find(variables);
-        let entries = folders.iter().filter_map(|folder| fs::read_dir(folder).ok()).flatten();
-        let in_folders = entries.flatten().map(|entry| entry.path());
-        !bundle.into_iter().chain(in_folders).any(|path| has_content(&path))
+        let Self { bundle, folders } = Self::find(variables);
+        bundle.into_iter().chain(folders).collect()
     }
 
     /// Loads the `wanted` roots, skipping unusable files and certificates.
@@ -85,13 +92,11 @@ impl RootFiles {
             return Vec::new();
         }
         let files = Self::find(variables);
-        let mut roots = read_roots(files.bundle.as_deref(), None);
+        let mut roots: Vec<_> = files.bundle.iter().flat_map(CaSource::certificates).collect();
         if wanted == SystemRoots::All || roots.is_empty() {
-            for folder in &files.folders {
-                roots.extend(read_roots(None, Some(folder)));
-            }
+            roots.extend(files.folders.iter().flat_map(CaSource::certificates));
         }
-        roots
+        for_client(roots)
     }
 }
 
@@ -102,7 +107,9 @@ impl RootFiles {
 pub(super) fn parse(texts: &[Vec<u8>]) -> Result<Vec<Certificate>> {
     let mut roots = Vec::new();
     for text in texts {
-        let found = usable(CertificateDer::pem_slice_iter(text).flatten());
+        // The text is already in memory, so it needs no limit.
+        let decoded = text_file::read_unvalidated(&text[..], u32::MAX.into()).unwrap_or_default();
+        let found = for_client(certificates_in(&decoded));
         if found.is_empty() {
             let message = "the string given as root certificates has no valid certificate";
             let hint = "pass the content of a PEM file, with -----BEGIN CERTIFICATE-----";
@@ -113,28 +120,9 @@ pub(super) fn parse(texts: &[Vec<u8>]) -> Result<Vec<Certificate>> {
     Ok(roots)
 }
 
-fn read_roots(file: Option<&Path>, folder: Option<&Path>) -> Vec<Certificate> {
-    let loaded = rustls_native_certs::load_certs_from_paths(file, folder);
-    for error in &loaded.errors {
-        if matches!(error.kind, rustls_native_certs::ErrorKind::Io { .. }) {
-            tracing::debug!(%error, "some root certificates cannot be read");
-        } else {
-            // The parser's error quotes the file, which may also hold a private key.
-            let path = file.or(folder);
-            tracing::debug!(?path, "some root certificates are not valid PEM");
-        }
-    }
-    usable(loaded.certs)
-}
-
-/// Filters out certificates that rustls can't parse. A single bad one would make the HTTP client
-/// reject all the roots.
-fn usable(certificates: impl IntoIterator<Item = CertificateDer<'static>>) -> Vec<Certificate> {
-    let is_valid = |der: &CertificateDer<'_>| RootCertStore::empty().add(der[..].into()).is_ok();
-    let valid = certificates.into_iter().filter(is_valid);
-    valid.filter_map(|der| Certificate::from_der(&der).ok()).collect()
-}
-
-fn has_content(path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() > 0)
+/// Converts certificates to the HTTP client's type, without duplicates.
+pub(super) fn for_client(mut certificates: Vec<CertificateDer<'static>>) -> Vec<Certificate> {
+    certificates.sort_unstable_by(|one, other| one[..].cmp(&other[..]));
+    certificates.dedup();
+    certificates.iter().filter_map(|der| Certificate::from_der(der).ok()).collect()
 }

@@ -9,28 +9,31 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use http::Uri;
 use object_store::ClientOptions;
-use object_store::client::{ClientConfigKey, HttpClient};
-use proto::types::error::Result;
+use object_store::client::{
+    ClientConfigKey, HttpClient, HttpError, HttpRequest, HttpResponse, HttpService,
+};
+use proto::types::error::{Error, ErrorKind, Result, with_causes};
 use reqwest::{Certificate, ClientBuilder, NoProxy, Proxy, redirect};
 
 use crate::runtime::variables::Variables;
+use crate::storage::cloud::http::ca_files::CaSource;
 use crate::storage::cloud::http::certificates::{self, ROOTS_ARE_FILES, RootFiles, SystemRoots};
 use crate::storage::cloud::http::late_connections::LateConnections;
 use crate::storage::cloud::http::options::{self, InvalidOption, is_on};
 use crate::storage::cloud::http::proxy::{self, ProxyVariable};
 use crate::storage::config::options::OpenOptions;
-
-/// The error message for when an HTTPS client can't be created for lack of root certificates.
-pub(in crate::storage::cloud) const NO_ROOTS: &str =
-    "this host has no root certificates, which HTTPS needs";
+use crate::storage::transport::hints::UnusableCaFile;
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::storage::cloud) struct HttpClients {
     variables: Variables,
     /// The caller's root certificates, which are trusted in addition to the system's.
     own_roots: Arc<[Certificate]>,
+    /// The CA file of the provider's own tools, which is also trusted in addition.
+    ca_file: Option<CaSource>,
     /// `None` for credential service clients, whose requests already wait long enough for a
     /// connection.
     late_connections: Option<LateConnections>,
@@ -51,7 +54,21 @@ impl HttpClients {
     /// Fails if the caller's root certificates are invalid.
     pub(in crate::storage::cloud) fn new(options: &OpenOptions) -> Result<Self> {
         let own_roots = certificates::parse(&options.root_certificates)?.into();
-        Ok(Self { variables: options.variables.clone(), own_roots, late_connections: None })
+        // The Python SDKs and command-line tools of all three clouds read this variable.
+        let name = "REQUESTS_CA_BUNDLE";
+        let ca_file = options.variables.path(name).map(|path| CaSource::file(path, name));
+        Ok(Self {
+            variables: options.variables.clone(),
+            own_roots,
+            ca_file,
+            late_connections: None,
+        })
+    }
+
+    /// Trusts `ca_file`, if there is one, instead of the file in `REQUESTS_CA_BUNDLE`.
+    #[cfg(feature = "aws-base")]
+    pub(in crate::storage::cloud) fn with_ca_file(self, ca_file: Option<CaSource>) -> Self {
+        Self { ca_file: ca_file.or(self.ca_file), ..self }
     }
 
     pub(super) fn with_late_connections(self, late_connections: LateConnections) -> Self {
@@ -88,7 +105,8 @@ impl HttpClients {
         if let Some(late_connections) = &self.late_connections {
             builder = builder.connector_layer(late_connections.clone());
         }
-        Ok(HttpClient::new(builder.build().map_err(client_error)?))
+        let client = HttpClient::new(builder.build().map_err(client_error)?);
+        Ok(HttpClient::new(CaFaultReporter { client, clients: self.clone() }))
     }
 
     /// Returns the proxy that a client with these `options` uses for `uri`, or `None` if it
@@ -155,15 +173,71 @@ impl HttpClients {
         if is_on(options, ClientConfigKey::NoSystemCertificates)? {
             return Ok(builder.tls_certs_only(roots));
         }
+        if let Some(file) = &self.ca_file {
+            roots.extend(certificates::for_client(file.certificates()));
+        }
         if !ROOTS_ARE_FILES {
             return Ok(builder.tls_certs_merge(roots));
         }
 
         roots.extend(RootFiles::read(&self.variables, wanted));
         if roots.is_empty() {
-            return Err(object_store::Error::Generic { store: "TLS", source: NO_ROOTS.into() });
+            return Err(object_store::Error::Generic {
+                store: "TLS",
+                source: self.no_roots().into(),
+            });
         }
         Ok(builder.tls_certs_only(roots))
+    }
+
+    fn no_roots(&self) -> Error {
+        let message = "this host has no root certificates, which HTTPS needs";
+        let (message, hint) = match self.ca_fault() {
+            Some(fault) => (
+                format!("{message}: {fault}"),
+                "correct that path or file, or unset SSL_CERT_FILE and SSL_CERT_DIR to use the \
+                 roots in the package ca-certificates",
+            ),
+            None => (
+                message.to_owned(),
+                "install the package ca-certificates, or set SSL_CERT_FILE to a file of root \
+                 certificates",
+            ),
+        };
+        Error::new(ErrorKind::InvalidUrl, message).with_hint(hint)
+    }
+
+    /// Says what is wrong with the CA files that the user named, or returns `None` if nothing is.
+    fn ca_fault(&self) -> Option<String> {
+        let of_system = RootFiles::sources(&self.variables);
+        let sources = self.ca_file.iter().chain(&of_system);
+        let faults: Vec<_> = sources.filter_map(CaSource::fault).collect();
+        if faults.is_empty() { None } else { Some(faults.join(", and ")) }
+    }
+}
+
+/// A client whose certificate errors also name any CA file that was unusable. The server would get
+/// the blame otherwise.
+#[derive(Debug)]
+struct CaFaultReporter {
+    client: HttpClient,
+    clients: HttpClients,
+}
+
+#[async_trait]
+impl HttpService for CaFaultReporter {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        self.client.execute(request).await.map_err(|error| {
+            if with_causes(&error).contains("invalid peer certificate")
+                && let Some(fault) = self.clients.ca_fault()
+            {
+                return HttpError::new(
+                    error.kind(),
+                    UnusableCaFile { fault, source: error.into() },
+                );
+            }
+            error
+        })
     }
 }
 

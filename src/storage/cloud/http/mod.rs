@@ -6,9 +6,10 @@
 //! - [`pool`] replaces connections that seem dead.
 //! - [`late_connections`] keeps connections that were slow to open, for use by later requests.
 //! - [`clients`] creates the underlying HTTP clients, with the store's [`options`], [`proxy`] and
-//!   [`certificates`].
+//!   [`certificates`], which come from [`ca_files`].
 //! - [`quoted_secrets`] redacts a request's secrets from an error response that quotes them.
 
+pub(super) mod ca_files;
 pub(in crate::storage) mod certificates;
 pub(super) mod clients;
 pub(crate) mod connector;
