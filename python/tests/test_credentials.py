@@ -332,7 +332,7 @@ def test_server_and_keys_are_those_of_boto3(situation, serve, home, export):
         ({**KEYS, "AWS_PROFILE": "a", "AWS_DEFAULT_PROFILE": "b"}, "[profile a]\n[profile b]\n", "AWS_DEFAULT_PROFILE"),
         (KEYS, "[default]\nservices = typo\n", "services typo"),
         (KEYS, f"[default]\nregion = {'aB1' * 13}\n", "the region looks like a secret key"),
-        (KEYS, "[default]\nregion = eu-west-1\n\n[default]\n", "config is malformed: line 4 repeats"),
+        (KEYS, "[default]\nregion = eu-west-1\n\nstray\n", "config is malformed: line 4 is neither"),
         ({**KEYS, "AWS_DEFAULT_REGION": "cn-north-1", "AWS_USE_FIPS_ENDPOINT": "true"}, "", "AWS_USE_FIPS_ENDPOINT"),
         ({}, "[default]\nlogin_session = arn:aws:iam::123456789012:user/me\n", "login_session"),
         ({}, f"[default]\n{ROLE}a\nsource_profile = default\nmfa_serial = 1\n", "mfa_serial"),

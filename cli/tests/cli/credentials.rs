@@ -2,6 +2,7 @@
 //! cause.
 
 mod malformed;
+mod plugin_endpoint;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};

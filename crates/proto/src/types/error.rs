@@ -45,7 +45,8 @@ pub enum ErrorKind {
     ///
     /// Scheduled work also fails with this kind if the store's clock and the host's clock disagree
     /// about the period, if two hosts disagree because their time zone rules differ, or if a
-    /// changed schedule would repeat a recent success.
+    /// changed schedule would repeat a recent success. Opening a store fails with this kind if its
+    /// AWS profile names two different servers.
     UnfitStore,
     /// The lock's record is corrupt, too large, or from a newer version.
     ///

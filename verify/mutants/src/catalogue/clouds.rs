@@ -31,6 +31,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "plugin-endpoint-ignored",
+        mistake: "a profile names a server under `s3 =`, and the locks silently go to another",
+        caught_by: Rust("cli", "credentials::plugin_endpoint::two_endpoints_are_refused_and_named"),
+        edits: &[replace(
+            "src/storage/cloud/aws/location.rs",
+            "is_chosen || agrees",
+            "is_chosen || agrees || true",
+        )],
+    },
+    Mutant {
         name: "upload-is-timed-like-a-record",
         mistake: "a large upload is begun again after the few seconds that a record may take",
         caught_by: Rust("it", "faults::slow_links::transfers_may_take_minutes"),
