@@ -66,9 +66,14 @@ TOLERATED = [
     "is inconsistent between profile",
     "STS regional endpoints option",
     "configured to use the SSO token provider",
+    # We leave it to the server to validate a role's settings.
+    "Invalid length for parameter",
     # With keys and an endpoint in the environment, the profile has nothing left to decide.
     "could not be found",
 ]
+
+#: The choices that can put an `endpoint_url` under a profile's `s3 =`, on purpose or by accident.
+PLUGIN_ENDPOINTS = {"endpoint of the plugin", "uneven indentation", "indented title"}
 
 #: Matches the keys after whose value we ignore a comment.
 ONE_WORD = r"aws_\w+|sso_\w+|role_\w+|region|endpoint_url|services|source_profile|credential_source|external_id|web_\w+|sts_\w+"
@@ -119,7 +124,7 @@ def signer_of(request):
     """Returns the key, scope and token that signed the request, or None if the signature is wrong."""
     authorization = request.headers.get("Authorization", "")
     parts = re.fullmatch(r"\S+ Credential=(\w+)/(\S+), SignedHeaders=(\S+), Signature=(\w+)", authorization)
-    if not parts:
+    if not parts or " " in (request.headers.get("X-Amz-Security-Token") or ""):
         return None
     key, scope, names, signature = parts.groups()
 
@@ -163,6 +168,8 @@ class Amazon:
         signer = signer_of(request)
         if not signer:
             return error(403, "AccessDenied")
+        if "%20" in request.url:
+            return error(404, "NoSuchBucket")
         if not signer["scope"][0]:
             return error(400, "EmptyRegion")
         # Normalise the URL: the bucket may be in the host or the path, and the global hosts belong to us-east-1.
@@ -280,7 +287,7 @@ def test_servers_and_identity_are_those_of_botocore(serve, home, export, caplog)
         is_refused = isinstance(ours, (leaselock.InvalidUrl, leaselock.MissingCredentials))
         if ours == theirs:
             seen.update(["same", *setup.features, *(sent for sent in TRAFFIC if re.search(sent, json.dumps(ours)))])
-        elif isinstance(ours, leaselock.UnfitStore) and "endpoint of the plugin" in setup.features:
+        elif isinstance(ours, leaselock.UnfitStore) and setup.features & PLUGIN_ENDPOINTS:
             seen["two endpoints"] += 1
         elif isinstance(theirs, Exception) and (is_refused or isinstance(ours, leaselock.PermissionDenied)):
             seen.update(f"refused {feature}" for feature in setup.features)
