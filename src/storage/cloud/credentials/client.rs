@@ -12,6 +12,10 @@
 //! address, or if it has responded before. Otherwise we *probe* it, and give up after a few
 //! seconds. We also give up after a few seconds if the address refuses connections, even if a
 //! setting names it.
+//!
+//! Azure's metadata service returns 404 while it's being updated, but another cloud's service at
+//! the same address may always do so. So a 404 counts as an outage only if the service has issued a
+//! token before. Until then, we retry for a few seconds.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -51,6 +55,11 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// each retry. On Kubernetes, a pod may start before the agent that emulates its metadata service.
 const STARTUP_RETRIES: u32 = 8;
 const STARTUP_PAUSE: Duration = Duration::from_millis(500);
+/// How many times to retry a 404 from an Azure metadata service that hasn't issued a token yet, and
+/// the first pause, which doubles each time. Together the pauses are shorter than a request's usual
+/// timeout, so that even a single request can report that there are no credentials.
+const UPDATE_RETRIES: u32 = 5;
+const FIRST_UPDATE_PAUSE: Duration = Duration::from_millis(125);
 
 /// AWS STS error codes that indicate a transient failure, even though their status is 400.
 const TRANSIENT_CODES: [&str; 4] =
@@ -96,16 +105,31 @@ struct Observations {
     metadata_service_has_responded: bool,
     /// Shared by all requests, so that a host with no metadata service only waits once.
     startup_retries: u32,
+    azure_has_issued_token: bool,
+    /// Also shared by all requests.
+    update_retries: u32,
 }
 
 impl Observations {
-    /// Returns whether to keep waiting for the metadata service to start. If so, counts the retry.
-    fn try_begin_startup_retry(&mut self) -> bool {
+    /// Counts a retry while the metadata service may be starting, and returns the pause before it.
+    /// Returns `None` if it's time to give up.
+    fn try_begin_startup_retry(&mut self) -> Option<Duration> {
         if self.metadata_service_has_responded || self.startup_retries == STARTUP_RETRIES {
-            return false;
+            return None;
         }
         self.startup_retries += 1;
-        true
+        Some(STARTUP_PAUSE)
+    }
+
+    /// Like [`Self::try_begin_startup_retry`], after a 404 from Azure's metadata service.
+    fn try_begin_update_retry(&mut self) -> Option<Duration> {
+        // The cache retries an outage itself.
+        if self.azure_has_issued_token || self.update_retries == UPDATE_RETRIES {
+            return None;
+        }
+        let pause = FIRST_UPDATE_PAUSE * 2_u32.pow(self.update_retries);
+        self.update_retries += 1;
+        Some(pause)
     }
 }
 
@@ -157,16 +181,23 @@ impl HttpService for CredentialClient {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let CredentialConnector { clock, clients, observed, .. } = &self.connector;
         set_identity_secret(&mut request, clients.variables());
+        let is_azure = is_for_azure_metadata_service(&request);
         loop {
             let result = self.send(request.clone()).await;
-            let may_be_starting = is_for_metadata_service(&request)
-                && result
-                    .as_ref()
-                    .is_err_and(|error| with_causes(error).contains(CONNECTION_REFUSED));
-            if !may_be_starting || !observed.lock().try_begin_startup_retry() {
-                return result;
-            }
-            clock.sleep_until(clock.now().boot.plus(STARTUP_PAUSE)).await;
+            let pause = match &result {
+                Ok(response) if response.status() == StatusCode::NOT_FOUND && is_azure => {
+                    observed.lock().try_begin_update_retry()
+                }
+                Err(error)
+                    if is_for_metadata_service(&request)
+                        && with_causes(error).contains(CONNECTION_REFUSED) =>
+                {
+                    observed.lock().try_begin_startup_retry()
+                }
+                _ => None,
+            };
+            let Some(pause) = pause else { return result };
+            clock.sleep_until(clock.now().boot.plus(pause)).await;
         }
     }
 }
@@ -181,6 +212,7 @@ impl CredentialClient {
         }
 
         let is_metadata_service = is_for_metadata_service(&request);
+        let is_azure = is_for_azure_metadata_service(&request);
         let may_be_absent = is_metadata_service && !observed.lock().metadata_service_has_responded;
         let is_probe = may_be_absent && !observed.lock().metadata_service_is_named;
         let client = self.client_for(&request, is_probe)?;
@@ -192,7 +224,13 @@ impl CredentialClient {
 
         let mut observed = observed.lock();
         observed.metadata_service_has_responded |= is_metadata_service && result.is_ok();
+        observed.azure_has_issued_token |=
+            is_azure && result.as_ref().is_ok_and(|response| response.status().is_success());
+        let is_known_azure = is_azure && observed.azure_has_issued_token;
         observed.last_outcome = Some(match &result {
+            Ok(response) if response.status() == StatusCode::NOT_FOUND && is_known_azure => {
+                Outcome::Outage
+            }
             Ok(response) => outcome_of(response.status(), response.body()),
             Err(error) if is_probe && is_silence(error) => Outcome::Silent,
             Err(_) if is_probe => Outcome::Final,
@@ -370,15 +408,17 @@ fn outcome_of(status: StatusCode, body: &[u8]) -> Outcome {
 /// Whether the request is for a VM's metadata service. We go by its path and headers, because
 /// environment variables can point that service at any address.
 fn is_for_metadata_service(request: &HttpRequest) -> bool {
-    let has = |header| request.headers().contains_key(header);
     let path = request.uri().path();
-
     let is_amazon = path.contains("/latest/api/token") || path.contains("/latest/meta-data/");
-    let is_google = has("metadata-flavor");
-    // App Service and Functions use the same protocol, but they configure the service explicitly
-    // and add a secret.
-    let is_azure = has(AZURE_METADATA) && !has(IDENTITY_SECRET);
-    is_amazon || is_google || is_azure
+    let is_google = request.headers().contains_key("metadata-flavor");
+    is_amazon || is_google || is_for_azure_metadata_service(request)
+}
+
+/// App Service and Functions use the same protocol as a VM, but they configure the service
+/// explicitly and add a secret.
+fn is_for_azure_metadata_service(request: &HttpRequest) -> bool {
+    let headers = request.headers();
+    headers.contains_key(AZURE_METADATA) && !headers.contains_key(IDENTITY_SECRET)
 }
 
 /// Whether `host` is only reachable from this machine or its local link, like the ECS and EKS
