@@ -18,6 +18,7 @@ use proto::storage::WriteOutcome;
 use proto::types::error::{Error, ErrorKind, Result};
 use proto::types::token::FencingToken;
 
+use crate::fencing::attributes;
 use crate::fencing::errors::{fenced, refused};
 use crate::fencing::inheritance::next_attributes;
 use crate::fencing::objects::Objects;
@@ -88,6 +89,11 @@ impl Fence {
     /// Sets the attributes for new objects, such as a content type and metadata.
     ///
     /// Existing objects keep their own attributes.
+    ///
+    /// Clouds receive attributes as HTTP headers. On every store, names and values must therefore
+    /// be printable ASCII, and the metadata at most 8 KiB in total. Otherwise the fence's methods
+    /// fail with [`InvalidOptions`](ErrorKind::InvalidOptions). S3 accepts only 2 KB of metadata,
+    /// and Azure only letters, digits and `_` in its names.
     #[must_use]
     pub fn attributes(mut self, attributes: Attributes) -> Self {
         self.attributes = attributes;
@@ -127,6 +133,7 @@ impl Fence {
     }
 
     async fn claim_path(&self, path: Path) -> Result<Claimed> {
+        self.check_attributes()?;
         self.ensure_held()?;
         let mut requests = self.objects.begin_write(&path).await?;
         loop {
@@ -174,6 +181,10 @@ impl Fence {
         }
     }
 
+    fn check_attributes(&self) -> Result<()> {
+        attributes::check(&self.attributes, &Attributes::new())
+    }
+
     /// Fails if the guard's lease is no longer held.
     ///
     /// Safety doesn't depend on this check. But a claim locks out all smaller tokens, and a holder
@@ -200,6 +211,7 @@ impl Fence {
     /// Dropping the future doesn't stop a write that has already started.
     pub async fn put_fenced(&self, path: impl AsRef<str>, bytes: impl Into<Bytes>) -> Result<()> {
         let path = object_path(path.as_ref())?;
+        self.check_attributes()?;
         self.overwrite(path, bytes.into()).await.map(drop).map_err(|error| self.explain(error))
     }
 
@@ -221,6 +233,7 @@ impl Fence {
     /// Dropping the future doesn't stop a write that has already started.
     pub async fn put_new(&self, path: impl AsRef<str>, bytes: impl Into<Bytes>) -> Result<()> {
         let path = object_path(path.as_ref())?;
+        self.check_attributes()?;
         let (content, attributes) = (bytes.into(), self.attributes.clone());
         self.objects.create(path, content, attributes, self.token()).await
     }
@@ -244,7 +257,8 @@ impl Fence {
         // A repeated claim writes nothing, so the object may still carry a sync tool's modification
         // time or checksum.
         stored.attributes = next_attributes(Some(&stored), &self.attributes);
-        Claimed { fence: self.clone(), path, stored, ambiguous_writes: Vec::new() }
+        let inherited = stored.attributes.clone();
+        Claimed { fence: self.clone(), path, stored, inherited, ambiguous_writes: Vec::new() }
     }
 }
 
@@ -255,6 +269,8 @@ pub struct Claimed {
     /// The object as we last wrote or read it. The next `put` is conditional on this version, and
     /// the attributes have already been prepared for that `put`.
     stored: FencedObject,
+    /// The attributes that the object had when it was claimed.
+    inherited: Attributes,
     /// The ids of our writes whose outcome is unknown, newest first.
     ambiguous_writes: Vec<WriteId>,
 }
@@ -305,7 +321,7 @@ impl Claimed {
     /// will write.
     ///
     /// A [modification time or checksum](Objects#additions-to-your-objects) set here applies only
-    /// to that `put`.
+    /// to that `put`. The rules of [`Fence::attributes`] apply to whatever you change.
     pub fn attributes_mut(&mut self) -> &mut Attributes {
         &mut self.stored.attributes
     }
@@ -339,6 +355,7 @@ impl Claimed {
     }
 
     async fn put_content(&mut self, content: Bytes) -> Result<()> {
+        attributes::check(&self.stored.attributes, &self.inherited)?;
         let token = self.token();
         let mut requests = self.fence.objects.begin_write(&self.path).await?;
         loop {

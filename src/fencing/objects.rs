@@ -51,7 +51,8 @@ const NO_TOKEN: FencingToken = FencingToken::ZERO;
 /// store `city=Köln/a` as `city=K%C3%B6ln/a`.
 ///
 /// A path is rejected with [`InvalidName`](ErrorKind::InvalidName) if it contains a backslash or a
-/// control character, or if any segment is empty or ends in a dot.
+/// control character, or if any segment is empty or ends in a dot. On a cloud and in memory, the
+/// prefix and the path together can have at most 1,024 characters.
 ///
 /// # Additions to your objects
 ///
@@ -151,7 +152,7 @@ impl Objects {
     /// # Errors
     /// - [`InvalidName`](ErrorKind::InvalidName): the [path](Self#paths) is invalid.
     /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the object's fencing metadata is
-    ///   corrupt.
+    ///   corrupt, or a cloud returns metadata that isn't ASCII.
     /// - The store didn't respond.
     ///
     /// # Cancel safety
