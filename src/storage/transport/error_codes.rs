@@ -156,6 +156,9 @@ pub(super) const DENIED: &str = "the store denied access";
 /// The message for a request that appears to be sent to, or signed for, the wrong region.
 pub(super) const WRONG_REGION: &str = "the bucket may be in another region";
 
+/// The message for a delete that Azure refuses until the blob's snapshots are gone.
+pub(super) const HAS_SNAPSHOTS: &str = "the blob has snapshots, so it cannot be deleted";
+
 /// The first matching row wins, so rows with phrases or specific codes must come before those with
 /// generic codes like `AccessDenied`, `InvalidRequest` and `KMS.*`.
 const KNOWN_ERRORS: &[KnownError] = &[
@@ -213,6 +216,7 @@ const KNOWN_ERRORS: &[KnownError] = &[
                 ]),
             ),
             (Azure, Codes(&["Md5Mismatch", "Crc64Mismatch"])),
+            (R2, Codes(&["ClientDisconnect"])),
         ],
         retry_class: RetryClass::Transient,
         message: "the request did not reach the store intact",
@@ -267,6 +271,12 @@ const KNOWN_ERRORS: &[KnownError] = &[
         retry_class: RetryClass::Permanent(PermissionDenied),
         message: "another tool holds an Azure lease on the blob, so nothing else can write it",
         hint: "release the Azure lease with that tool, or with `az storage blob lease break`",
+    },
+    KnownError {
+        matchers: &[(Azure, Codes(&["SnapshotsPresent"]))],
+        retry_class: RetryClass::Permanent(PermissionDenied),
+        message: HAS_SNAPSHOTS,
+        hint: "delete its snapshots, and exclude the prefix from whatever takes them",
     },
     KnownError {
         matchers: &[(Azure, Codes(&["BlobOperationNotSupported", "InvalidBlobType"]))],
