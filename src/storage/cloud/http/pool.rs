@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use http::header::{CONTENT_ENCODING, ETAG};
-use http::{Method, StatusCode, Uri};
+use http::header::{CONTENT_LENGTH, ETAG};
+use http::{Method, Uri};
 use http_body::Body;
 use http_body_util::{BodyExt, Limited};
 use object_store::ClientOptions;
@@ -28,6 +28,7 @@ use crate::runtime::clock::{BootTime, Clock};
 use crate::runtime::mutex::Mutex;
 use crate::storage::cloud::http::certificates::SystemRoots;
 use crate::storage::cloud::http::clients::{HttpClients, Route};
+use crate::storage::cloud::http::compression::{is_object_read, restore_length, was_unpacked};
 use crate::storage::cloud::http::late_connections::{LateConnections, track_request};
 use crate::storage::transport::hedge::HedgedAttempt;
 use crate::storage::transport::transfers::{LARGE_DOWNLOAD, StreamLargeBody};
@@ -45,8 +46,6 @@ const _: () = assert!(
 /// The largest response body that we buffer, in bytes. This bounds the memory used by one response.
 /// Records and listings are smaller.
 const MAX_BUFFERED_BODY: usize = 8 << 20;
-/// The header in which Google reports the `Content-Encoding` that an object was stored with.
-pub(super) const STORED_ENCODING: &str = "x-goog-stored-content-encoding";
 
 #[derive(Debug)]
 pub(super) struct Connections {
@@ -275,7 +274,9 @@ async fn receive(client: &HttpClient, request: HttpRequest) -> Result<HttpRespon
         Some(StreamLargeBody) => LARGE_DOWNLOAD,
         None => MAX_BUFFERED_BODY as u64,
     };
-    let response = client.execute(request).await?;
+    let is_read = is_object_read(&request);
+    let mut response = client.execute(request).await?;
+    let restored_length = if is_read { restore_length(&mut response) } else { None };
 
     // Don't buffer a body that is declared as large, because it could exceed the limit below or the
     // request's timeout. We accept that we won't notice if its connection dies partway.
@@ -283,11 +284,16 @@ async fn receive(client: &HttpClient, request: HttpRequest) -> Result<HttpRespon
     // Don't buffer the response to a successful write either. The status and headers acknowledge
     // the write, and a truncated body must not turn that into an error. We do read the body of a
     // rejected write, since it gives the reason.
-    let is_large = response.body().size_hint().lower() > largest_buffered;
+    let length = restored_length.unwrap_or(response.body().size_hint().lower());
+    let is_large = length > largest_buffered;
     let is_acknowledgement = is_write && response.status().is_success();
-    // A body that Google has decompressed has no declared length and may be any size. The connector
-    // discards it anyway.
-    if is_large || is_acknowledgement || was_unpacked(&response) {
+    // The connector discards an object that was decompressed, or that has no length for another
+    // reason. It may be any size.
+    let lacks_length = response.status().is_success()
+        && response.headers().contains_key(ETAG)
+        && !response.headers().contains_key(CONTENT_LENGTH);
+    let is_discarded = is_read && (lacks_length || was_unpacked(&response));
+    if is_large || is_acknowledgement || is_discarded {
         return Ok(response);
     }
 
@@ -321,18 +327,6 @@ fn route(is_https: bool, needs_all_roots: bool) -> Route {
 /// `Interrupted` for a reset, a broken pipe or an unexpected EOF.
 pub(super) fn was_closed(error: &HttpError) -> bool {
     matches!(error.kind(), HttpErrorKind::Request | HttpErrorKind::Interrupted)
-}
-
-/// Whether Google has decompressed an object stored with `Content-Encoding: gzip`. It does that for
-/// clients that don't accept gzip, and then omits the ETag and the length. See
-/// <https://cloud.google.com/storage/docs/transcoding>.
-pub(super) fn was_unpacked(response: &HttpResponse) -> bool {
-    let headers = response.headers();
-    let is_stored_packed = headers.get(STORED_ENCODING).is_some_and(|stored| stored == "gzip");
-    // A proxy may strip the header above, but the generation still shows that this is from Google.
-    let lacks_e_tag = headers.contains_key("x-goog-generation") && !headers.contains_key(ETAG);
-    let is_packed = headers.contains_key(CONTENT_ENCODING);
-    response.status() == StatusCode::OK && !is_packed && (is_stored_packed || lacks_e_tag)
 }
 
 /// Whether the TLS handshake failed because of the server's certificate. There's no error kind for
