@@ -154,6 +154,7 @@ fn reason_text(reason: KeptReason, older_than: Duration) -> String {
         KeptReason::NoTime => "age unknown, as the store's timestamps are missing or inconsistent",
         KeptReason::Unreadable => "unreadable, or written by a newer version of leaselock",
         KeptReason::UnfitStore => "old, but this store cannot delete safely",
+        KeptReason::Snapshots => "old, but with blob snapshots (delete the snapshots first)",
         // A reason added in a later version of the library.
         other => other.as_str(),
     };

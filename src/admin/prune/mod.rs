@@ -28,7 +28,7 @@ use crate::driver::client::Client;
 use crate::runtime::mutex::Mutex;
 use crate::storage::key;
 use crate::storage::key::OwnObject;
-use crate::storage::{ListedRecord, may_lack_permission};
+use crate::storage::{ListedRecord, is_blocked_by_snapshots, may_lack_permission};
 
 const PERMISSIONS: &str = "pruning needs permission to list and read objects, to delete records \
      conditionally, and to write and delete below `.leaselock/`";
@@ -133,7 +133,7 @@ impl Walk {
     /// # Errors
     /// Fails if the run should stop because the remaining objects would fail in the same way.
     fn count(&self, key: &Path, result: Result<PruneOutcome>) -> Result<()> {
-        let error = match result {
+        let error = match result.or_else(kept_because_of) {
             Ok(outcome) => {
                 tracing::debug!(%key, fate = ?outcome, "pruning processed an object");
                 self.progress.count(outcome);
@@ -162,6 +162,17 @@ impl Walk {
         // clear response. Each remaining object would only wait for its timeouts.
         let is_down = in_a_row >= 2 * self.pruner.store().concurrent_records();
         if is_down { Err(error) } else { Ok(()) }
+    }
+}
+
+/// Turns an error into the reason to keep the object, if it only describes that object's state.
+fn kept_because_of(error: Error) -> Result<PruneOutcome> {
+    if is_blocked_by_snapshots(&error) {
+        Ok(PruneOutcome::Kept(KeptReason::Snapshots))
+    } else if error.kind() == ErrorKind::UnreadableRecord {
+        Ok(PruneOutcome::Kept(KeptReason::Unreadable))
+    } else {
+        Err(error)
     }
 }
 

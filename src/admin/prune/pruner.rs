@@ -15,7 +15,7 @@ use proto::protocol::expiry::{StoreTime, TicketStatus, TicketStatuses, ticket};
 use proto::protocol::prune::{KeptReason, Rules, Verdict, decide};
 use proto::record::{Kind, Mode, Record, Ticket};
 use proto::storage::{Read, StoreTimeBounds};
-use proto::types::error::{ErrorKind, Result};
+use proto::types::error::{Error, ErrorKind, Result};
 use tokio::sync::Mutex;
 
 use crate::admin::prune::options::PruneOptions;
@@ -99,7 +99,7 @@ impl Pruner {
         if !self.is_dry_run
             && self.store().delete_if_unchanged(&found.target).await? == Deletion::Refused
         {
-            return Ok(PruneOutcome::Kept(KeptReason::Recent));
+            return self.outcome_of_refusal(key, &found.read).await;
         }
         self.delete_tickets_of_holders(key, record).await?;
 
@@ -107,6 +107,24 @@ impl Pruner {
             Kind::Once => PrunedKind::Once,
             _ => PrunedKind::Lock,
         }))
+    }
+
+    /// Called when the store has refused to delete the version of `key` that we `read`.
+    ///
+    /// # Errors
+    /// Fails if the record hasn't changed. Stores use the status of a lost race for other refusals
+    /// too, and we mustn't report such a record as recently used.
+    async fn outcome_of_refusal(&self, key: &Path, read: &Read) -> Result<PruneOutcome> {
+        let Some(current) = self.store().read_candidate(key).await? else {
+            return Ok(PruneOutcome::Absent);
+        };
+        if let (Some(current), Some(refused)) = (&current.read.version, &read.version)
+            && current.is(refused)
+        {
+            let message = format!("the store refuses to delete {key}, although it is unchanged");
+            return Err(Error::new(ErrorKind::Unavailable, message));
+        }
+        Ok(PruneOutcome::Kept(KeptReason::Recent))
     }
 
     /// Returns the reason to keep the `record` at `key`, or `None` if it can be deleted. Before
