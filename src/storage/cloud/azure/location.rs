@@ -30,6 +30,15 @@ pub(super) const EMULATOR_ACCOUNT: &str = "devstoreaccount1";
 
 const ENDPOINT: &str = "azure_storage_endpoint";
 
+/// The domains in which each `.dfs.` host has a `.blob.` host that serves the same objects.
+const AZURE_DOMAINS: [&str; 5] = [
+    "core.windows.net",
+    "core.chinacloudapi.cn",
+    "core.usgovcloudapi.net",
+    "storage.azure.net",
+    "fabric.microsoft.com",
+];
+
 /// Sets the URL and endpoint on `builder`, which must already have `settings` applied.
 ///
 /// Returns the builder, the store's address, and the container URL that the store will send its
@@ -55,7 +64,7 @@ pub(super) fn locate(
     }
 
     let endpoint = match settings.get(ENDPOINT) {
-        Some(endpoint) => Some(parse_endpoint(url, endpoint)?),
+        Some(endpoint) => Some(with_blob_host(parse_endpoint(url, endpoint)?)),
         None => None,
     };
     // There are three cases:
@@ -103,6 +112,21 @@ pub(super) fn locate(
     let mut container_url = parse_endpoint(url, &service)?;
     container_url.path_segments_mut().expect("an endpoint has a path").push(container);
     Ok((builder.with_endpoint(service), address, container_url))
+}
+
+/// Replaces one of Azure's `.dfs.` hosts, which reject blob listings, with its `.blob.` host.
+///
+/// Other hosts stay as they are. In another domain, the new name could be a different server.
+fn with_blob_host(mut endpoint: Url) -> Url {
+    let host = endpoint.host_str().unwrap_or_default();
+    if let Some((account, domain)) = host.rsplit_once(".dfs.")
+        && AZURE_DOMAINS.contains(&domain)
+        && private_link_host(&endpoint).is_none()
+    {
+        let host = format!("{account}.blob.{domain}");
+        endpoint.set_host(Some(&host)).expect("only a plain label of the host has changed");
+    }
+    endpoint
 }
 
 /// Returns the URL's host if it's the private link of a Microsoft Fabric workspace, such as
