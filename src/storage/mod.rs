@@ -44,6 +44,8 @@ pub(crate) use crate::storage::check::verifier::Purpose;
 pub(crate) use crate::storage::records::codec::check_counter;
 pub(crate) use crate::storage::records::listing::ListedRecord;
 pub(crate) use crate::storage::records::store::RecordStore;
-pub(crate) use crate::storage::transport::error::{OnAbsence, may_lack_permission};
+pub(crate) use crate::storage::transport::error::{
+    OnAbsence, is_blocked_by_snapshots, may_lack_permission,
+};
 pub(crate) use crate::storage::transport::retry::OnOutage;
 pub(crate) use crate::storage::transport::transfers::Transfers;

@@ -20,6 +20,7 @@ use url::Url;
 
 use crate::platform;
 use crate::storage::config::redact::shown_location;
+use crate::storage::transport::client_errors;
 use crate::storage::transport::error_codes::{self, RetryClass, WRONG_REGION};
 use crate::storage::transport::error_parsing::ErrorText;
 
@@ -61,7 +62,10 @@ pub(in crate::storage) struct ExplainedFailure(pub(in crate::storage) Error);
 /// If the explanation has a source, that source can be displayed instead of `error`.
 pub(in crate::storage) fn explain(error: &(dyn StdError + 'static)) -> Option<Error> {
     // Try types first, because text can match by accident.
-    chain(error).find_map(explain_by_type).or_else(|| explain_response(error))
+    chain(error)
+        .find_map(explain_by_type)
+        .or_else(|| client_errors::explain_unsendable(error))
+        .or_else(|| explain_response(error))
 }
 
 /// Explains one error in a cause chain, if we recognise its type. On `None`, `explain` tries the

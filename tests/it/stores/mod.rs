@@ -4,6 +4,7 @@ mod changed_bucket;
 mod check_cache;
 mod check_crowds;
 mod check_timeouts;
+mod cloud_quirks;
 mod conformance;
 mod deletions;
 mod diagnosis;

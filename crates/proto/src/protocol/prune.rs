@@ -80,6 +80,9 @@ pub enum KeptReason {
     /// The object is old, but this store can't delete it safely. The object isn't read, so other
     /// reasons may also apply. See `PruneReport::unfit`.
     UnfitStore,
+    /// The object is an Azure blob with snapshots, which have to be deleted first. A dry run
+    /// doesn't detect this.
+    Snapshots,
 }
 
 impl KeptReason {
@@ -97,6 +100,7 @@ impl KeptReason {
             Self::NoTime => "no_time",
             Self::Unreadable => "unreadable",
             Self::UnfitStore => "unfit_store",
+            Self::Snapshots => "snapshots",
         }
     }
 }
