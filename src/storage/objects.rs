@@ -28,6 +28,9 @@ use crate::storage::transport::{FetchedObject, Transport};
 use crate::storage::write::attempt::ConditionalWrite;
 use crate::storage::write::read_back::{Found, Retries};
 
+/// No cloud accepts a longer key. Azure counts characters, whereas S3 and Google count bytes.
+const MAX_KEY_CHARS: usize = 1024;
+
 /// A fenced object read from the store.
 #[derive(Clone, Debug)]
 pub(crate) struct FencedObject {
@@ -60,12 +63,7 @@ impl FencedObject {
 
         // Strip the fence metadata. Callers pass these attributes to the user and to the next
         // write, which adds its own.
-        let attributes = fetched
-            .attributes
-            .iter()
-            .filter(|(attribute, _)| !is_fence_metadata(attribute))
-            .map(|(attribute, value)| (attribute.clone(), value.clone()))
-            .collect();
+        let attributes = without_fence_metadata(&fetched.attributes);
 
         // Objects are read with no size limit, so the body is always present.
         let body = fetched.body.unwrap_or_default();
@@ -87,10 +85,18 @@ impl FencedObject {
     }
 }
 
+fn without_fence_metadata(attributes: &Attributes) -> Attributes {
+    attributes
+        .iter()
+        .filter(|(attribute, _)| !is_fence_metadata(attribute))
+        .map(|(attribute, value)| (attribute.clone(), value.clone()))
+        .collect()
+}
+
 /// Whether `attribute` is a metadata entry added by fenced writes, such as the token, rather than
-/// user metadata or a header such as the content type.
+/// user metadata or a header such as the content type. Clouds ignore the case of names.
 fn is_fence_metadata(attribute: &Attribute) -> bool {
-    matches!(attribute, Attribute::Metadata(name) if FenceMetadata::owns(name))
+    matches!(attribute, Attribute::Metadata(name) if FenceMetadata::owns(&name.to_ascii_lowercase()))
 }
 
 /// An object to write.
@@ -125,6 +131,7 @@ pub(super) async fn read(
     policy: RetryPolicy,
     transfers: &Transfers,
 ) -> Result<Option<FencedObject>> {
+    check_key(transport.backend(), path)?;
     let read = |timeout| read_once(transport, path, on_absence, timeout, transfers);
     // Retry only outages. A denial or corrupt metadata would just fail again.
     Retries::new(transport, policy).with_transfers(transfers).read(read, Error::is_transient).await
@@ -175,6 +182,9 @@ impl ObjectWrite<'_> {
         policy: RetryPolicy,
         transfers: &Transfers,
     ) -> WriteOutcome<ConflictingObject> {
+        if let Err(error) = check_key(transport.backend(), self.path) {
+            return WriteOutcome::Failed(error);
+        }
         let body = match self.body(transport.backend()) {
             Ok(body) => body,
             Err(error) => return WriteOutcome::Failed(error),
@@ -223,10 +233,10 @@ impl ObjectWrite<'_> {
         }
     }
 
-    /// Returns the user's attributes plus the fence metadata. Ours is inserted last, so that a user
-    /// attribute with the same name can't replace the token.
+    /// Returns the user's attributes plus the fence metadata. A user attribute with one of our
+    /// names is dropped, so that it can't replace the token.
     fn attributes(&self) -> Attributes {
-        let mut attributes = self.new.attributes.clone();
+        let mut attributes = without_fence_metadata(&self.new.attributes);
         for (name, value) in self.new.fence_metadata.encode() {
             attributes.insert(Attribute::Metadata(name.into()), value.into());
         }
@@ -253,6 +263,21 @@ impl ObjectWrite<'_> {
             None => Err(not_json(self.path)),
         }
     }
+}
+
+/// Rejects a key that is too long for every cloud. Memory stands in for a cloud in tests, so it has
+/// the same limit. Directories and custom stores have their own.
+fn check_key(backend: &Backend, key: &Path) -> Result<()> {
+    let length = key.as_ref().chars().count();
+    if length <= MAX_KEY_CHARS || matches!(backend, Backend::Directory(_) | Backend::Custom) {
+        return Ok(());
+    }
+    let message = format!(
+        "the path has {length} characters with the store's prefix, but no cloud accepts more than \
+         {MAX_KEY_CHARS}"
+    );
+    Err(Error::new(ErrorKind::InvalidName, message)
+        .with_hint("use a shorter path; `escape` shortens a long string"))
 }
 
 /// Returns the error for content that needs padding but isn't allowed to be padded.
