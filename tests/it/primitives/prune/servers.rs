@@ -203,6 +203,41 @@ async fn denial_names_the_permissions_unless_it_has_another_cause() {
 
 #[tokio::test]
 #[ignore = "needs an emulator"]
+async fn record_that_the_store_will_not_give_up_is_not_called_recent() {
+    for (code, kept, unknown) in
+        [("SnapshotsPresent", counts([(KeptReason::Snapshots, 1)]), 0), ("Unheard", counts([]), 1)]
+    {
+        let test_store = used_today(Backend::Azurite, 3).await;
+        let fault = move |it: &RequestView| {
+            let is_first = it.path.contains("pay") && it.path.ends_with("0.lock");
+            (deletes_a_record(it) && is_first).then_some(Fault::Code(409, code))
+        };
+        let (_proxy, store) = open_tomorrow(&test_store, fault).await;
+
+        let report = store.prune("pay/", &options()).await.expect("goes on");
+
+        assert_eq!((&report.kept, report.unknown), (&kept, unknown), "{report:?}");
+        assert_eq!(report.deleted, counts([(PrunedKind::Lock, 2)]), "{report:?}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs an emulator"]
+async fn record_whose_metadata_cannot_be_read_is_kept() {
+    let test_store = used_today(Backend::Azurite, 1).await;
+    let fault = |it: &RequestView| {
+        (it.is_get() && it.path.contains("pay") && it.path.ends_with("0.lock"))
+            .then(|| Fault::AddResponseHeader("x-ms-meta-city", "Köln".to_owned()))
+    };
+    let (_proxy, store) = open_tomorrow(&test_store, fault).await;
+
+    let report = store.prune("pay/", &options()).await.expect("goes on");
+
+    assert_eq!(report.kept, counts([(KeptReason::Unreadable, 1)]), "{report:?}");
+}
+
+#[tokio::test]
+#[ignore = "needs an emulator"]
 async fn delete_with_expired_credentials_is_sent_again_with_new_ones() {
     let test_store = used_today(Backend::Ministack, 1).await;
     let was_refused = Arc::new(AtomicBool::new(false));

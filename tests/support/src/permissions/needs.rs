@@ -56,8 +56,14 @@ impl Cloud {
             Self::S3 => on_s3(operation, key),
             Self::Azure => vec![on_key(format!("{CONTAINERS}/{}", on_azure(operation)))],
             Self::Google => {
+                // With a hierarchical namespace, a new object may need a new folder.
+                let folders = (operation == Operation::Create)
+                    .then(|| on_key("storage.folders.create".to_owned()));
                 let actions = on_google(operation).iter();
-                actions.map(|action| on_key(format!("storage.objects.{action}"))).collect()
+                actions
+                    .map(|action| on_key(format!("storage.objects.{action}")))
+                    .chain(folders)
+                    .collect()
             }
         }
     }

@@ -114,6 +114,19 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "unreadable-acknowledgement-is-failure",
+        mistake: "a write whose acknowledgement can't be parsed is reported as not applied",
+        caught_by: Rust(
+            "it",
+            "stores::cloud_quirks::write_with_an_unreadable_response_is_unconfirmed",
+        ),
+        edits: &[replace(
+            "src/storage/transport/error.rs",
+            "return Self::Denied { kind, may_be_duplicate: «true», cause",
+            "false",
+        )],
+    },
+    Mutant {
         name: "own-client-believes-any-404",
         mistake: "with a program's own client, a gateway's 404 lets a writer in beside a reader",
         caught_by: Rust(
