@@ -18,7 +18,7 @@ export interface FenceOptions {
   name?: string | undefined;
   /** HTTP headers, such as "Content-Type", for objects that the fence creates. Existing objects keep their headers. */
   headers?: Record<string, string> | undefined;
-  /** Metadata for objects that the fence creates. */
+  /** Metadata for objects that the fence creates: at most 8 KiB (2 KB on S3). Like headers, it must be ASCII. */
   metadata?: Record<string, string> | undefined;
 }
 

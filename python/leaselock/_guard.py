@@ -297,7 +297,8 @@ class Guard(Leased):
           each with its own token.
         - `headers`, `metadata`: HTTP headers and metadata for objects that the
           fence creates, such as `headers={"Content-Type": "text/csv"}`.
-          Existing objects keep their own.
+          Existing objects keep their own. Names and values must be ASCII, and
+          the metadata at most 8 KiB in total (2 KB on S3).
         """
         from ._objects import Fence, destination_of_fence
 
