@@ -31,12 +31,21 @@ pub struct ListedName {
     /// even if both have the same second in `last_modified`.
     #[serde(skip)]
     pub etag: Option<String>,
+    /// The record's size in bytes, or 0 if the store's listings don't report it.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub size: u64,
 }
 
 impl ListedName {
     pub(crate) fn from_listed(record: ListedRecord) -> Self {
         let last_modified = record.last_modified().map(SystemTime::from);
-        Self { name: record.name, last_modified, etag: record.object.e_tag }
+        Self {
+            name: record.name,
+            last_modified,
+            etag: record.object.e_tag,
+            size: record.object.size,
+        }
     }
 }
 

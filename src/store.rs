@@ -672,6 +672,11 @@ impl Store {
         self.client.store.inspections()
     }
 
+    /// Returns how many requests have ended so far, not counting listings.
+    pub fn requests_sent(&self) -> u64 {
+        self.client.store.requests_sent()
+    }
+
     /// Returns `true` if a given name definitely refers to the same lock in both stores. This holds
     /// for clones, and for stores with the same location, prefix, settings and credential provider.
     ///

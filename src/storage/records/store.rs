@@ -118,6 +118,10 @@ impl RecordStore {
         self.inspections.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn requests_sent(&self) -> u64 {
+        self.transport.requests_sent()
+    }
+
     /// Returns the underlying client, bypassing the transport. Used by tests against real buckets.
     #[cfg(feature = "__internals")]
     pub(crate) fn raw_client(&self) -> Arc<dyn object_store::ObjectStore> {
