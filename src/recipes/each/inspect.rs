@@ -1,12 +1,13 @@
 //! Read-only views of a batch: its status counts, and a dry run.
 
+use std::collections::{HashMap, HashSet};
 use std::future::ready;
 use std::time::SystemTime;
 
-use futures::{StreamExt, TryStreamExt};
-use leaselock::Result;
+use futures::{StreamExt, TryStreamExt, stream};
 use leaselock::clock::WallTime;
 use leaselock::inspect::{EndReason, ListedName, LockInfo, Owner};
+use leaselock::{FencingToken, Result, Store};
 use serde::Serialize;
 
 use crate::recipes::each::items::{Index, Items};
@@ -16,6 +17,7 @@ use crate::recipes::each::report::{Failure, last_reason};
 use crate::recipes::each::settings::{CONCURRENT_READS, Settings};
 use crate::recipes::each::survey::{Survey, done_until, read_items};
 use crate::recipes::json::rfc3339_or_null;
+use crate::recipes::output::{self, Output};
 
 /// The status of a batch, computed from its records by [`Each::inspect`](super::Each::inspect).
 ///
@@ -37,6 +39,9 @@ pub struct BatchInfo {
     pub failures: Vec<Failure>,
     /// Like `failures`, but for items whose last attempt was interrupted, for example by Ctrl-C.
     pub interrupted: Vec<Failure>,
+    /// `first_list_length` minus all the items counted above, but at least 0. This is too low if
+    /// later calls have run other items.
+    pub not_started: usize,
     /// When any item's record was last written, by the store's clock. Falls back to the batch's own
     /// record if no item has one. `None` if the store doesn't timestamp its objects.
     #[serde(serialize_with = "rfc3339_or_null")]
@@ -51,6 +56,9 @@ pub struct RunningItem {
     pub item: String,
     /// The worker that is running the item, including its host.
     pub owner: Owner,
+    /// When the current attempt started, by that worker's clock.
+    #[serde(serialize_with = "rfc3339_or_null")]
+    pub started_at: SystemTime,
 }
 
 /// Counts the batch's items by status. Returns `None` if the batch hasn't started.
@@ -61,7 +69,9 @@ pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
 
     let Settings { store, prefix, .. } = settings.clone();
     let folder = format!("{prefix}/");
+    let mut keys_with_output = HashSet::new();
     let names = store.listing(&folder).names().try_filter(|listed| {
+        keys_with_output.extend(listed.name.strip_suffix(output::SUFFIX).map(str::to_owned));
         ready(listed.name != own_record.name && !listed.name[folder.len()..].contains('/'))
     });
     let read = |listed: ListedName| {
@@ -74,6 +84,7 @@ pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
     let mut running = Vec::new();
     let mut failures = Vec::new();
     let mut interrupted = Vec::new();
+    let mut failed_tokens = HashMap::new();
     let mut changed_at = None;
     while let Some(info) = records.try_next().await? {
         changed_at = changed_at.max(info.last_modified);
@@ -87,18 +98,30 @@ pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
         if done_until(&info, now).is_some() {
             succeeded += 1;
         } else if let Some(run) = holder.filter(|holder| holder.is_run) {
-            running.push(RunningItem { item, owner: run.owner.clone() });
-        } else if was_interrupted(&info) {
-            interrupted.extend(failure_in(info, item));
+            let (owner, started_at) = (run.owner.clone(), run.acquired_at);
+            running.push(RunningItem { item, owner, started_at });
         } else {
-            failures.extend(failure_in(info, item));
+            failed_tokens.extend(failed_token(&info).map(|token| (info.name.clone(), token)));
+            let list = if was_interrupted(&info) { &mut interrupted } else { &mut failures };
+            list.extend(failure_in(info, item));
         }
     }
+    drop(records);
+
+    failed_tokens.retain(|key, _| keys_with_output.contains(key));
+    let mut reads = Vec::new();
+    for failure in failures.iter_mut().chain(&mut interrupted) {
+        if let Some(&token) = failed_tokens.get(&failure.key) {
+            reads.push(read_last_line(&store, failure, token));
+        }
+    }
+    stream::iter(reads).buffer_unordered(CONCURRENT_READS).count().await;
 
     failures.sort_by(|a, b| a.item.cmp(&b.item));
     interrupted.sort_by(|a, b| a.item.cmp(&b.item));
     running.sort_by(|a, b| a.item.cmp(&b.item));
     let changed_at = changed_at.or(own_record.last_modified);
+    let started = succeeded + running.len() + failures.len() + interrupted.len();
     Ok(Some(BatchInfo {
         prefix,
         first_list_length: plan.first_list_length,
@@ -106,8 +129,44 @@ pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
         running,
         failures,
         interrupted,
+        not_started: plan.first_list_length.saturating_sub(started),
         changed_at,
     }))
+}
+
+/// Fills in the last line of each failure whose latest attempt has stored its output.
+pub(super) async fn read_last_lines(store: &Store, failures: &mut [Failure]) {
+    let mut reads = Vec::new();
+    for failure in failures {
+        reads.push(async move {
+            // If there has been another attempt since, its output doesn't explain this failure.
+            if let Ok(info) = store.lock(&failure.key).inspect().await
+                && info.attempts == failure.attempts
+                && let Some(token) = failed_token(&info)
+            {
+                read_last_line(store, failure, token).await;
+            }
+        });
+    }
+    stream::iter(reads).buffer_unordered(CONCURRENT_READS).count().await;
+}
+
+/// Fills in the last line of the attempt with this `token`. Errors are only logged, because the
+/// failure is worth reporting without it.
+async fn read_last_line(store: &Store, failure: &mut Failure, token: FencingToken) {
+    match Output::new(store.clone(), failure.key.clone()).read(token).await {
+        Ok(text) => {
+            let line = text.as_deref().and_then(|text| text.lines().next_back());
+            failure.last_line = line.map(|line| line.trim().to_owned());
+        }
+        Err(error) => tracing::warn!(key = failure.key, %error, "the stored output was not read"),
+    }
+}
+
+/// Returns the token of the key's last attempt, if it was unsuccessful. A run that is still in the
+/// record is later than any attempt in the history.
+fn failed_token(info: &LockInfo) -> Option<FencingToken> {
+    if info.run().is_some() { None } else { info.last_failure().map(|attempt| attempt.token) }
 }
 
 /// Whether the last attempt was interrupted. If the record still shows a run, that run is the last
@@ -125,7 +184,7 @@ fn failure_in(info: LockInfo, item: String) -> Option<Failure> {
         None if info.attempts > 0 => (info.attempts, last_reason(&info)),
         None => return None,
     };
-    Some(Failure { item, key: info.name, attempts, reason })
+    Some(Failure { item, key: info.name, attempts, reason, last_line: None })
 }
 
 /// Returns the items that are neither done nor given up, in list order.

@@ -23,6 +23,10 @@ pub struct Progress {
     pub failed: usize,
     /// The number of items that this worker ran and whose success is recorded in the store.
     pub ran_here: usize,
+    /// The number of items that this worker is waiting for, because other workers are running them
+    /// or their next attempt isn't due. This is 0 while the worker has anything else to do.
+    #[serde(default)]
+    pub waiting_for: usize,
 }
 
 /// The outcome of a batch: how many items are done, and which failed.
@@ -150,6 +154,10 @@ pub struct Failure {
     pub attempts: u32,
     /// How the last attempt ended, such as `exit 3`, or `expired` after a crash.
     pub reason: String,
+    /// The last line of that attempt's [stored output](crate::Store::output), if it has any. Only
+    /// [`Each::inspect`](super::Each::inspect) reads it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_line: Option<String>,
 }
 
 impl fmt::Display for Failure {
