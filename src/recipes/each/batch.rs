@@ -225,7 +225,10 @@ impl Batch {
         let (done, ran_here) = self.successes();
         // Without an attempt limit, most items that failed here will eventually be given up.
         let failing = if self.settings.max_attempts.is_none() { self.failed_here.len() } else { 0 };
-        Progress { total: self.items.len(), done, failed: self.given_up.len() + failing, ran_here }
+        let failed = self.given_up.len() + failing;
+        let is_waiting = self.running.is_none() && self.agenda.is_waiting();
+        let waiting_for = if is_waiting { self.agenda.polled().len() } else { 0 };
+        Progress { total: self.items.len(), done, failed, ran_here, waiting_for }
     }
 
     /// Returns what this worker knows for certain, without sending a request.
@@ -623,7 +626,7 @@ impl Batch {
 
     fn failure(&self, index: Index, attempts: u32, reason: String) -> Failure {
         let key = self.items.key(&self.settings.prefix, index);
-        Failure { item: self.items.text(index).to_owned(), key, attempts, reason }
+        Failure { item: self.items.text(index).to_owned(), key, attempts, reason, last_line: None }
     }
 
     fn last_seen(&self, index: Index) -> Option<LockInfo> {

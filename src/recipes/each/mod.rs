@@ -11,6 +11,7 @@
 mod agenda;
 mod batch;
 mod blame;
+mod estimate;
 mod inspect;
 mod items;
 mod names;
@@ -34,6 +35,7 @@ use leaselock::once::check_key;
 use leaselock::{Error, ErrorKind, LockGuard, LockOptions, Result, Store, escape};
 
 pub use crate::recipes::each::batch::{Batch, Claim};
+pub use crate::recipes::each::estimate::{Estimate, Estimator};
 pub use crate::recipes::each::inspect::{BatchInfo, RunningItem};
 use crate::recipes::each::items::Index;
 pub use crate::recipes::each::items::Items;
@@ -391,7 +393,7 @@ impl Each {
     /// batch has never started.
     ///
     /// This lists the names under the prefix. Every key directly under it counts as an item, and
-    /// costs one read.
+    /// costs one read. So does the stored output of a failed item.
     ///
     /// # Errors
     /// [`InvalidName`](ErrorKind::InvalidName), [`UnreadableRecord`](ErrorKind::UnreadableRecord),
@@ -401,6 +403,22 @@ impl Each {
     /// Cancel safe.
     pub async fn inspect(&self) -> Result<Option<BatchInfo>> {
         self.boxed_count().await
+    }
+
+    /// Creates an estimator of all workers' progress with `items`. Sends no request.
+    #[doc(hidden)]
+    pub fn estimator(&self, items: &Items) -> Estimator {
+        Estimator::new(&self.settings, items)
+    }
+
+    /// Fills in the [`last_line`](Failure::last_line) of each failure that has one. Costs two reads
+    /// per failure, and skips those that can't be read.
+    ///
+    /// # Cancel safety
+    /// Cancel safe. The lines that were already read are kept.
+    #[doc(hidden)]
+    pub fn read_last_lines<'a>(&'a self, failures: &'a mut [Failure]) -> BoxFuture<'a, ()> {
+        inspect::read_last_lines(&self.settings.store, failures).boxed()
     }
 
     /// Reads the batch's plan with one request. Returns `None` if the batch has never started.

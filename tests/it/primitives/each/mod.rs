@@ -7,6 +7,7 @@ mod record;
 mod rerun;
 mod start;
 mod tail;
+mod watching;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

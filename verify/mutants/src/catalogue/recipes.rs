@@ -150,6 +150,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "progress-costs-too-much",
+        mistake: "estimating a batch's progress adds more than 5 % to a worker's requests",
+        caught_by: Rust("it", "primitives::each::watching::estimate_covers_all_workers_cheaply"),
+        edits: &[replace(
+            "src/recipes/each/estimate.rs",
+            "requests / REQUESTS_PER_OWN",
+            "requests",
+        )],
+    },
+    Mutant {
         name: "dead-holder-left",
         mistake: "a worker that does not wait leaves an item whose holder has died",
         caught_by: Rust(
