@@ -157,6 +157,10 @@ fn hint_for_unknown(unknown: &str) -> Option<&'static str> {
         "--retries" | "--retry" | "--max-retries" | "--attempts" => {
             "--max-attempts limits the attempts of `each`, or of repeated calls of `run --once`"
         }
+        "--retry-failed" | "--resume" | "--resume-failed" => {
+            "repeat the same `each`, with a higher --max-attempts if it has one"
+        }
+        "--results" => "`each --tag` labels the output, and `each --joblog FILE` logs each attempt",
         "-P" | "--max-procs" | "--parallel" | "--concurrency" | "--workers" => {
             "`each --jobs N` works on N items at a time, and `run --limit N` admits N holders"
         }

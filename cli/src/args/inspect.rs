@@ -22,7 +22,7 @@ pub(crate) struct LsArgs {
     /// List only keys whose last attempt failed
     ///
     /// This includes attempts that crashed or were interrupted.
-    #[arg(long, conflicts_with = "names")]
+    #[arg(long)]
     pub(crate) failed: bool,
     /// List everything used within DUR, such as 1d (fast)
     ///
@@ -33,7 +33,7 @@ pub(crate) struct LsArgs {
     pub(crate) since: Option<Duration>,
     /// Print only the names, in use or not (fastest)
     ///
-    /// This reads no records, and each request returns about 1,000 names.
+    /// This reads no records unless you add --failed, and each request returns about 1,000 names.
     #[arg(long, conflicts_with = "once")]
     pub(crate) names: bool,
     /// List queued waiters and who blocks them

@@ -13,6 +13,7 @@ pub(crate) mod doctor;
 #[cfg(unix)]
 pub(crate) mod each;
 pub(crate) mod escape;
+mod failures;
 pub(crate) mod forget;
 pub(crate) mod history;
 pub(crate) mod hold;

@@ -49,7 +49,7 @@ pub(crate) struct Job<'a> {
     pub(crate) name: String,
     pub(crate) policy: StopPolicy,
     pub(crate) done_directory: DoneDirectory,
-    /// Whether `--keep-stderr` is in effect. It is ignored if stderr is a terminal.
+    /// Whether `--keep-stderr` is in effect. Only `each` supports it on a terminal.
     pub(crate) keeps_stderr: bool,
     /// The item, if this job is for one item of `each`.
     pub(crate) item: Option<String>,

@@ -65,6 +65,9 @@ pub(crate) fn elect(global: &GlobalArgs, args: ElectArgs) -> Result<u8, CliError
 /// Forks the watchdog. Returns in both processes, each with its own exit code.
 fn run_job(kind: JobKind, global: &GlobalArgs, args: &RunArgs) -> Result<u8, CliError> {
     let job = plan_job(kind, global, args)?;
+    if args.keep_stderr && !job.keeps_stderr {
+        job.alert("--keep-stderr keeps nothing from a terminal: redirect stderr");
+    }
 
     // Forking would be unsound with other threads running, but none has been started yet.
     match watchdog::fork(job.keeps_stderr).map_err(watchdog_error)? {
