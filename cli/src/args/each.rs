@@ -50,6 +50,23 @@ pub(crate) struct EachArgs {
     #[arg(long, conflicts_with = "json")]
     pub(crate) dry_run: bool,
 
+    /// Start each output line with its item and a tab
+    ///
+    /// This applies to both stdout and stderr. CMD then writes to pipes.
+    #[arg(long)]
+    pub(crate) tag: bool,
+
+    /// Log each attempt of this call to FILE
+    ///
+    /// FILE is overwritten. +FILE appends, and - is stdout. The columns are item, host, start,
+    /// seconds, attempt, exit_code and outcome. They are separated by tabs, or by commas if FILE
+    /// ends in .csv. The exit code is that of `run --once`, or empty if the job was killed.
+    ///
+    /// Every item is quoted as in CSV, and gets a leading apostrophe so that a spreadsheet doesn't
+    /// take it for a formula, number or date.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) joblog: Option<OsString>,
+
     /// Delay before retrying a failed item
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) retry_after: Option<Duration>,
@@ -83,8 +100,9 @@ pub(crate) struct EachArgs {
 
     /// If CMD fails or is stopped, store its stderr tail
     ///
-    /// `leaselock show` then prints the last 4 KiB of stderr on any host, including any secrets in
-    /// it. Nothing is stored if stderr is a terminal [env: LEASELOCK_KEEP_STDERR]
+    /// `leaselock show PREFIX/ITEM` then prints the last 4 KiB of stderr on any host, including any
+    /// secrets in it. The summary and `show PREFIX` print the last line
+    /// [env: LEASELOCK_KEEP_STDERR]
     #[arg(long, hide_short_help = true)]
     pub(crate) keep_stderr: bool,
 

@@ -8,6 +8,8 @@ use leaselock::each::{BatchInfo, Part, Plan};
 use leaselock::inspect::{LockInfo, LockState};
 use leaselock::{ErrorKind, Store, escape};
 
+use crate::clock;
+use crate::commands::failures;
 use crate::output::exit::CliError;
 use crate::output::format::{self, field};
 
@@ -98,16 +100,22 @@ pub(super) fn lines(batch: &BatchInfo) -> Vec<String> {
         lines.push(field("changed", &format::time_and_age(time)));
     }
 
-    for run in &batch.running {
-        let text = format!("{}: {}", format::printable(&run.item), format::owner(&run.owner));
-        lines.push(field("running", &text));
+    // A hung item is the oldest, so list it first.
+    let mut running: Vec<_> = batch.running.iter().collect();
+    running.sort_by_key(|run| run.started_at);
+    for run in running {
+        let item = format::printable(&run.item);
+        let age = format::duration(clock::age(run.started_at));
+        lines.push(field("running", &format!("{item} for {age}: {}", format::owner(&run.owner))));
     }
-    for (heading, failures) in [("failed", &batch.failures), ("interrupted", &batch.interrupted)] {
-        for failure in failures {
-            lines.push(field(heading, &format::printable(&failure.to_string())));
+
+    for (heading, all) in [("failed", &batch.failures), ("interrupted", &batch.interrupted)] {
+        for group in failures::group(all) {
+            lines.push(field(heading, &group.heading()));
+            lines.extend(group.details().iter().map(|line| field("", line)));
             // Truncated items may look identical, and other subcommands don't accept the truncated
             // name.
-            if failure.item.ends_with('…') {
+            for failure in group.named().iter().filter(|failure| failure.item.ends_with('…')) {
                 lines.push(field("  key", &format::printable(&failure.key)));
             }
         }
@@ -123,6 +131,9 @@ fn counts(batch: &BatchInfo) -> String {
         format!("{succeeded} succeeded, {} running, {} failed", running.len(), failures.len());
     if !interrupted.is_empty() {
         text += &format!(", {} interrupted", interrupted.len());
+    }
+    if batch.not_started > 0 {
+        text += &format!(", {} not started", batch.not_started);
     }
     text
 }

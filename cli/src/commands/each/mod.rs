@@ -3,7 +3,7 @@
 //! The process that the user started is the *parent*. It reads the [`items`] and forks one
 //! [`worker`] per job (`--jobs`). Each worker is a supervisor with its own watchdog, and handles an
 //! item the way `run --once` handles a key. Workers coordinate through the store, exactly as
-//! workers on different hosts do, so the parent never talks to the store or assigns work.
+//! workers on different hosts do, so the parent never assigns work.
 //!
 //! ```text
 //!          ┌── worker ── watchdog ── child
@@ -11,10 +11,11 @@
 //!          └── worker ── watchdog ── child
 //! ```
 //!
-//! The parent forwards signals, [relays](relay) output, shows [`progress`], and [totals](tally) the
-//! workers' reports. The workers stay in the parent's process group, so a shell suspends and
-//! resumes them together.
+//! The parent forwards signals, [relays](relay) output, shows [`progress`], writes the
+//! [`joblog`], and [totals](tally) the workers' reports. The workers stay in the parent's process
+//! group, so a shell suspends and resumes them together.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter};
 
@@ -29,11 +30,16 @@ use nix::unistd::{ForkResult, Pid, dup2_stdin};
 
 use crate::args::{EachArgs, GlobalArgs, KeyArgs, RunArgs, quoted};
 use crate::clock;
+use crate::commands::each::attempt::AttemptEnd;
+use crate::commands::each::estimates::Estimates;
+use crate::commands::each::gauge::Gauge;
+use crate::commands::each::joblog::{JobLog, LogFile};
 use crate::commands::each::progress::Display;
 use crate::commands::each::relay::Relay;
+use crate::commands::each::tag::Marker;
 use crate::commands::each::tally::Tally;
 use crate::commands::each::team::SharedState;
-use crate::commands::each::worker::{BatchOptions, FromWorker, Parent};
+use crate::commands::each::worker::{BatchOptions, FromWorker, Parent, Watching};
 use crate::commands::run;
 use crate::config::open;
 use crate::output::exit::{self, CliError};
@@ -48,11 +54,16 @@ use crate::sys::signals::Signals;
 use crate::sys::terminal::{self, CtrlC, Terminal};
 use crate::watchdog::protocol::Receiver;
 
+mod attempt;
+mod estimates;
+mod gauge;
 mod getopt;
 mod items;
+mod joblog;
 mod progress;
 mod relay;
 mod scripts;
+mod tag;
 mod tally;
 mod team;
 mod template;
@@ -87,24 +98,40 @@ pub(crate) fn each(global: GlobalArgs, args: EachArgs) -> Result<u8, CliError> {
         command: args.command,
         ..RunArgs::default()
     };
-    let job = run::plan_job(JobKind::Run, &global, &run_args)?;
+    let mut job = run::plan_job(JobKind::Run, &global, &run_args)?;
+    // Unlike `run`, capture even on a terminal. The bar already puts the output through a pipe.
+    job.keeps_stderr = args.keep_stderr;
     template::check_common_mistakes(&run_args.command)?;
     let items = items::read(args.null)?;
     if args.dry_run {
-        return block_on(dry_run(&job, options, &items));
+        return block_on(dry_run(&job, options, &items, args.tag));
     }
+    let log = args.joblog.as_deref().map(LogFile::open).transpose()?;
 
     let count = usize::from(args.jobs).min(items.len()).max(1);
-    let has_bar = !global.quiet && Spinner::is_possible();
-    let relay = (has_bar || count > 1).then(|| Relay::new(count, job.keeps_stderr));
+    // The log's rows don't go through the relay, so they would be appended to the bar.
+    let logs_to_terminal = log.as_ref().is_some_and(LogFile::is_terminal);
+    let has_bar = !global.quiet && Spinner::is_possible() && !logs_to_terminal;
+    let estimates = (!global.quiet).then(|| Estimates::new(count, has_bar));
+    let watching = Watching {
+        marker: args.tag.then(Marker::new),
+        estimates: estimates.transpose().map_err(start_error)?,
+    };
+    let relay = (has_bar || count > 1 || args.tag)
+        .then(|| Relay::new(count, job.keeps_stderr, watching.marker.clone()));
     match fork_workers(count, items.len(), relay).map_err(start_error)? {
-        Role::Parent(workers) => run_parent(&job, workers, has_bar, items.len()),
-        Role::Worker(parent) => worker::run(job, options, &items, &parent),
+        Role::Parent(workers) => run_parent(&job, workers, has_bar, items.len(), log),
+        Role::Worker(parent) => worker::run(job, options, &items, &parent, &watching),
     }
 }
 
 /// Prints the command for each item that hasn't yet succeeded or been given up.
-async fn dry_run(job: &Job<'_>, options: BatchOptions, items: &Items) -> Result<u8, CliError> {
+async fn dry_run(
+    job: &Job<'_>,
+    options: BatchOptions,
+    items: &Items,
+    has_tags: bool,
+) -> Result<u8, CliError> {
     let store = open::open(job.global).await?;
     let progress = ReadProgress::new(&store, "records", job.global.quiet);
     let pending = progress.until(options.each(job, &store).pending(items)).await?;
@@ -119,7 +146,8 @@ async fn dry_run(job: &Job<'_>, options: BatchOptions, items: &Items) -> Result<
         }
         let command = template::command_for(item, &job.args.command);
         let words: Vec<_> = command.iter().map(|word| quoted(&word.to_string_lossy())).collect();
-        if stdout::print(&words.join(" "))? == Delivery::NoReader {
+        let tag = if has_tags { tag::of(item) } else { String::new() };
+        if stdout::print(&format!("{tag}{}", words.join(" ")))? == Delivery::NoReader {
             break;
         }
     }
@@ -191,9 +219,12 @@ fn run_parent(
     mut workers: Workers,
     has_bar: bool,
     item_count: usize,
+    log: Option<LogFile>,
 ) -> Result<u8, CliError> {
     let mut tally = Tally::new(item_count, workers.pids.len());
-    let display = block_on(supervise_workers(job, &mut workers, has_bar, &mut tally))?;
+    let mut gauge = Gauge::new(item_count);
+    let supervising = supervise_workers(job, &mut workers, has_bar, log, &mut tally, &mut gauge);
+    let (display, log) = block_on(supervising)?;
     for pid in workers.pids {
         // Its pipe has closed, so it has exited. It has already reported everything we need.
         let _ = waitpid(pid, None);
@@ -203,8 +234,15 @@ fn run_parent(
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
         process::restore_default_action(signal);
     }
-    if let Some(error) = display.finish() {
+    if let Some(error) = display.finish(tally.report().and_then(|it| gauge.last_reading(it))) {
+        let hint = "some items may count as done although their output is lost";
+        tally.on_output_lost(error.hint(hint));
+    }
+    if let Some(error) = log.and_then(JobLog::finish) {
         tally.on_output_lost(error);
+    }
+    if job.keeps_stderr {
+        tally.read_last_lines(job);
     }
     let exit_code = tally.print(job);
 
@@ -220,11 +258,14 @@ async fn supervise_workers(
     job: &Job<'_>,
     workers: &mut Workers,
     has_bar: bool,
+    log: Option<LogFile>,
     tally: &mut Tally,
-) -> Result<Display, CliError> {
+    gauge: &mut Gauge,
+) -> Result<(Display, Option<JobLog>), CliError> {
     // Listen for signals before the display starts its thread, where an early signal could be lost.
     let mut signals = Signals::listen()?;
     let mut display = Display::start(workers.relay.take(), has_bar).map_err(start_error)?;
+    let log = log.map(JobLog::start).transpose().map_err(start_error)?;
 
     let mut streams = Vec::new();
     for (worker, pipe) in workers.pipes.drain(..).enumerate() {
@@ -238,9 +279,10 @@ async fn supervise_workers(
     }
     let mut messages = select_all(streams);
 
+    let mut running = BTreeMap::new();
     loop {
-        display.update(job, tally.progress());
-        tokio::select! {
+        display.update(job, || gauge.reading(&running));
+        let (worker, message) = tokio::select! {
             biased;
             signal = signals.termination_signal() => {
                 tally.on_signal(signal);
@@ -249,13 +291,39 @@ async fn supervise_workers(
                 for pid in &workers.pids {
                     let _ = process::send_signal(pid.as_raw(), signal);
                 }
+                continue;
             }
             message = messages.next() => match message {
-                Some((worker, Some(message))) => tally.on_message(worker, message),
-                Some((worker, None)) => workers.shared.on_ended(worker),
-                None => return Ok(display),
+                Some(message) => message,
+                None => return Ok((display, log)),
             },
-            () = clock::sleep(TICK) => {}
+            () = clock::sleep(TICK) => continue,
+        };
+
+        let end = match message {
+            Some(FromWorker::Started(attempt)) => {
+                gauge.on_not_waiting(worker);
+                running.insert(worker, attempt);
+                continue;
+            }
+            Some(FromWorker::Ended(end)) => Some(end),
+            Some(message) => {
+                gauge.on_message(worker, &message);
+                tally.on_message(worker, message);
+                continue;
+            }
+            None => {
+                workers.shared.on_ended(worker);
+                gauge.on_not_waiting(worker);
+                None
+            }
+        };
+        if let Some(attempt) = running.remove(&worker) {
+            let end = end.unwrap_or_else(|| AttemptEnd::of_killed_worker(&attempt));
+            gauge.on_attempt_ended(&attempt, &end);
+            if let Some(log) = &log {
+                log.add(attempt, end);
+            }
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Progress display for `each`: a bar on a terminal, and a periodic log line otherwise. Both count
-//! only this call's items, because counting those of other calls would take one read per item.
+//! Progress display for `each`: a bar on a terminal, and a periodic log line otherwise. Both show
+//! the whole batch's progress, as the [gauge](super::gauge) reports it.
 //!
 //! If a child wrote directly to the terminal, its output would be appended to the bar's line, and
 //! the next redraw would erase any line that it hadn't finished. So while the bar is shown, all
@@ -11,62 +11,72 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use leaselock::each::Progress;
-
 use crate::clock::Timestamp;
+use crate::commands::each::gauge::Reading;
 use crate::commands::each::relay::{Relay, Target};
 use crate::output::exit::CliError;
-use crate::output::format;
 use crate::output::spinner::{DELAY, Spinner, TICK};
+use crate::output::stderr;
 use crate::supervisor::job::Job;
 
 /// How often to print progress when there's no bar. Each report adds a line to the user's log.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The width of the bar, in characters.
-const BAR_WIDTH: usize = 24;
+const BAR_WIDTH: usize = 12;
 
 pub(super) struct Display {
     /// When the last progress line was printed. `None` if there's a bar.
     last_line: Option<Timestamp>,
-    /// The progress for the bar to show. `None` tells the thread to exit.
-    latest: Arc<Mutex<Option<Progress>>>,
+    /// What the thread should show next.
+    frame: Arc<Mutex<Frame>>,
     thread: Option<JoinHandle<Option<CliError>>>,
+}
+
+#[derive(Clone)]
+enum Frame {
+    Live(String),
+    /// Tells the thread to exit, leaving this line, if any, in place of the bar.
+    Last(Option<String>),
 }
 
 impl Display {
     /// Starts the output thread if there's a `relay`. `has_bar` requires one.
     pub(super) fn start(relay: Option<Relay>, has_bar: bool) -> io::Result<Self> {
-        let latest = Arc::new(Mutex::new(Some(Progress::default())));
+        let frame = Arc::new(Mutex::new(Frame::Live(String::new())));
         let mut thread = None;
         if let Some(relay) = relay {
-            let latest = Arc::clone(&latest);
-            thread = Some(thread::Builder::new().spawn(move || pass_on(relay, has_bar, &latest))?);
+            let frame = Arc::clone(&frame);
+            thread = Some(thread::Builder::new().spawn(move || pass_on(relay, has_bar, &frame))?);
         }
-        Ok(Self { last_line: (!has_bar).then(Timestamp::now), latest, thread })
+        Ok(Self { last_line: (!has_bar).then(Timestamp::now), frame, thread })
     }
 
     /// Updates the display. Call this on every change, and at least once per [`TICK`].
-    pub(super) fn update(&mut self, job: &Job<'_>, progress: Progress) {
-        self.set_latest(Some(progress));
-        if self.last_line.is_some_and(|printed| printed.elapsed() >= LOG_INTERVAL) {
-            self.last_line = Some(Timestamp::now());
-            job.inform(&counts(progress));
+    pub(super) fn update(&mut self, job: &Job<'_>, read: impl FnOnce() -> Reading) {
+        match self.last_line {
+            None => self.set_frame(Frame::Live(bar(&read()))),
+            Some(printed) if printed.elapsed() >= LOG_INTERVAL => {
+                self.last_line = Some(Timestamp::now());
+                job.inform(&read().text);
+            }
+            Some(_) => {}
         }
     }
 
-    /// Flushes the remaining output and removes the bar. Returns the error if any output was lost.
-    pub(super) fn finish(self) -> Option<CliError> {
-        self.set_latest(None);
+    /// Flushes the remaining output. Leaves the bar at the `last` reading, or removes it if there
+    /// is none. Returns the error if any output was lost.
+    pub(super) fn finish(self, last: Option<Reading>) -> Option<CliError> {
+        self.set_frame(Frame::Last(last.as_ref().map(bar)));
         self.thread?.join().ok()?
     }
 
-    fn set_latest(&self, progress: Option<Progress>) {
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = progress;
+    fn set_frame(&self, frame: Frame) {
+        *self.frame.lock().unwrap_or_else(PoisonError::into_inner) = frame;
     }
 }
 
 /// The output thread's main loop. Returns the error if any output was lost.
-fn pass_on(mut relay: Relay, has_bar: bool, latest: &Mutex<Option<Progress>>) -> Option<CliError> {
+fn pass_on(mut relay: Relay, has_bar: bool, next_frame: &Mutex<Frame>) -> Option<CliError> {
     let started = Timestamp::now();
     let mut spinner = Spinner::default();
     let mut is_at_start_of_line = true;
@@ -74,9 +84,9 @@ fn pass_on(mut relay: Relay, has_bar: bool, latest: &Mutex<Option<Progress>>) ->
     loop {
         // Check for the exit request before reading, so that the final read sees everything that
         // the workers wrote.
-        let progress = *latest.lock().unwrap_or_else(PoisonError::into_inner);
-        let timeout = if progress.is_some() { TICK } else { Duration::ZERO };
-        for (target, bytes) in relay.read(timeout, progress.is_none()) {
+        let frame = next_frame.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let is_last = matches!(frame, Frame::Last(_));
+        for (target, bytes) in relay.read(if is_last { Duration::ZERO } else { TICK }, is_last) {
             if target == Target::Stderr {
                 // Dropping the spinner erases its line.
                 spinner = Spinner::default();
@@ -85,27 +95,29 @@ fn pass_on(mut relay: Relay, has_bar: bool, latest: &Mutex<Option<Progress>>) ->
             relay.write(target, &bytes);
         }
 
-        let Some(progress) = progress else { return relay.into_error() };
-        if has_bar && is_at_start_of_line && started.elapsed() >= DELAY {
-            let time = format::duration(started.elapsed());
-            spinner.draw(&format!("{} {}, {time}", bar(progress), counts(progress)));
+        let may_draw = has_bar && is_at_start_of_line && started.elapsed() >= DELAY;
+        match frame {
+            Frame::Live(line) if may_draw => {
+                spinner.draw(&line);
+            }
+            Frame::Live(_) => {}
+            Frame::Last(line) => {
+                drop(spinner);
+                if let Some(line) = line
+                    && may_draw
+                    && Spinner::is_possible()
+                {
+                    stderr::write_all(format!("{line}\n").as_bytes());
+                }
+                return relay.into_error();
+            }
         }
     }
 }
 
-/// Renders a bar such as `[######------]`. Items that were given up count as progress, since they
-/// take no more time.
-fn bar(progress: Progress) -> String {
-    let settled = progress.ran_here + progress.failed;
-    let filled = (settled * BAR_WIDTH).checked_div(progress.total).unwrap_or(0);
-    format!("[{:-<BAR_WIDTH$}]", "#".repeat(filled))
-}
-
-/// Formats the counts, such as `120 of 2000 succeeded in this call, 3 failed`.
-fn counts(progress: Progress) -> String {
-    let mut text = format!("{} of {} succeeded in this call", progress.ran_here, progress.total);
-    if progress.failed > 0 {
-        text.push_str(&format!(", {} failed", progress.failed));
-    }
-    text
+/// Renders a line such as `[######------] 5 of 10 done`. Failed items fill the bar too, so that it
+/// ends full.
+fn bar(reading: &Reading) -> String {
+    let filled = (reading.ended * BAR_WIDTH).checked_div(reading.total).unwrap_or(BAR_WIDTH);
+    format!("[{:-<BAR_WIDTH$}] {}", "#".repeat(filled), reading.text)
 }

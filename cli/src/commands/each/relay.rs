@@ -1,11 +1,12 @@
 //! Forwards the output of the workers and their children through pipes to the parent, which prints
 //! it.
 //!
-//! Letting them write directly would cause two problems:
+//! Letting them write directly would cause three problems:
 //!
 //! - Programs flush when their buffer is full, usually in the middle of a line, so lines from
 //!   different children would be mixed together.
 //! - On a terminal, the parent has to erase its progress bar before anything is printed.
+//! - Nothing could add a [`tag`](super::tag) to each line.
 
 use std::io::{self, IsTerminal, PipeReader, PipeWriter, Read};
 use std::os::fd::AsFd;
@@ -14,6 +15,7 @@ use std::time::Duration;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::{dup2_stderr, dup2_stdout};
 
+use crate::commands::each::tag::{Marker, Tagger};
 use crate::output::exit::CliError;
 use crate::output::stderr;
 use crate::output::stdout::{self, Delivery, PIPE_BYTES};
@@ -22,11 +24,13 @@ use crate::output::stdout::{self, Delivery, PIPE_BYTES};
 const MAX_LINE_BYTES: usize = 16 << 20;
 
 pub(super) struct Relay {
-    /// Whether to forward only complete lines. Set if there are several workers.
+    /// Whether to forward only complete lines. Set if there are several workers, or tags.
     keeps_lines_whole: bool,
     /// Set with `--keep-stderr`, which slightly delays a child's stderr. It then can't share a pipe
     /// with stdout, or it could land in the middle of a line.
     is_stderr_late: bool,
+    /// Set with `--tag`.
+    marker: Option<Marker>,
     streams: Vec<Stream>,
     buffer: Vec<u8>,
     /// The write error that caused output to be lost, if any.
@@ -39,6 +43,7 @@ struct Stream {
     target: Target,
     /// A partial line that hasn't been forwarded yet.
     unfinished: Vec<u8>,
+    tagger: Option<Tagger>,
     is_closed: bool,
 }
 
@@ -55,10 +60,11 @@ pub(super) struct WorkerOutput {
 }
 
 impl Relay {
-    pub(super) fn new(workers: usize, is_stderr_late: bool) -> Self {
+    pub(super) fn new(workers: usize, is_stderr_late: bool, marker: Option<Marker>) -> Self {
         Self {
-            keeps_lines_whole: workers > 1,
+            keeps_lines_whole: workers > 1 || marker.is_some(),
             is_stderr_late,
+            marker,
             streams: Vec::new(),
             buffer: Vec::new(),
             error: None,
@@ -67,15 +73,19 @@ impl Relay {
 
     /// Creates the pipes for a worker that is about to be forked.
     pub(super) fn add_worker(&mut self) -> io::Result<WorkerOutput> {
-        if stdout::is_also_stderr()? && !self.is_stderr_late {
-            // Sharing a pipe preserves the order of stdout and stderr. Except on a terminal, print
-            // it via `stdout`, the only target that reports when its reader has gone.
-            let target = if io::stderr().is_terminal() { Target::Stderr } else { Target::Stdout };
+        let is_one_file = stdout::is_also_stderr()?;
+        // The progress bar only makes way for what we print via stderr. Except on a terminal, use
+        // stdout, the only target that reports when its reader has gone.
+        let is_one_terminal = is_one_file && io::stderr().is_terminal();
+        let target = if is_one_terminal { Target::Stderr } else { Target::Stdout };
+
+        if is_one_file && !self.is_stderr_late {
+            // Sharing a pipe preserves the order of stdout and stderr.
             let stderr = self.add_stream(target)?;
             return Ok(WorkerOutput { stdout: Some(stderr.try_clone()?), stderr });
         }
-        let stdout =
-            if self.keeps_lines_whole { Some(self.add_stream(Target::Stdout)?) } else { None };
+        let needs_pipe = self.keeps_lines_whole || is_one_terminal;
+        let stdout = if needs_pipe { Some(self.add_stream(target)?) } else { None };
         Ok(WorkerOutput { stdout, stderr: self.add_stream(Target::Stderr)? })
     }
 
@@ -104,7 +114,13 @@ impl Relay {
             }
             if whole > 0 {
                 let rest = stream.unfinished.split_off(whole);
-                output.push((stream.target, std::mem::replace(&mut stream.unfinished, rest)));
+                let mut bytes = std::mem::replace(&mut stream.unfinished, rest);
+                if let Some(tagger) = &mut stream.tagger {
+                    bytes = tagger.tag(&bytes);
+                }
+                if !bytes.is_empty() {
+                    output.push((stream.target, bytes));
+                }
             }
         }
         self.streams.retain(|stream| !stream.is_closed);
@@ -132,7 +148,9 @@ impl Relay {
 
     fn add_stream(&mut self, target: Target) -> io::Result<PipeWriter> {
         let (reader, writer) = io::pipe()?;
-        self.streams.push(Stream { reader, target, unfinished: Vec::new(), is_closed: false });
+        let tagger = self.marker.clone().map(Tagger::new);
+        let unfinished = Vec::new();
+        self.streams.push(Stream { reader, target, unfinished, tagger, is_closed: false });
         Ok(writer)
     }
 

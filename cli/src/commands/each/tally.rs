@@ -1,16 +1,25 @@
 //! Combines the reports of `each`'s workers into the final summary, `--json` output and exit code.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use leaselock::each::{Progress, Report, shorten};
+use leaselock::each::{Failure, Progress, Report};
 use serde_json::json;
 
+use crate::args::quoted;
+use crate::clock;
 use crate::commands::each::template;
 use crate::commands::each::worker::FromWorker;
+use crate::commands::failures;
+use crate::config::open;
 use crate::output::exit::{self, CliError};
 use crate::output::{format, stderr};
 use crate::supervisor::job::Job;
+use crate::sys::runtime::block_on;
 use crate::sys::signals;
+
+/// How long reading the failures' output may delay the summary.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Tally {
@@ -25,7 +34,7 @@ pub(super) struct Tally {
     /// The first signal received by the parent or any worker.
     signal: Option<i32>,
     errors: Vec<CliError>,
-    /// The exit code to use if we failed to forward some output.
+    /// The exit code to use if we failed to forward some output, or to write the job log.
     output_lost: Option<u8>,
 }
 
@@ -34,25 +43,13 @@ impl Tally {
         Self { total, unfinished: workers, ..Self::default() }
     }
 
-    /// Returns this call's progress: the sum of all workers' successes, and the highest failure
-    /// count of any one worker.
-    pub(super) fn progress(&self) -> Progress {
-        let mut progress =
-            self.latest.values().max_by_key(|known| known.failed).copied().unwrap_or_default();
-        progress.total = self.total;
-        progress.ran_here = self.ran_here();
-        // One worker may have completed an item that another still counts as failed.
-        progress.failed = progress.failed.min(self.total.saturating_sub(progress.ran_here));
-        progress
-    }
-
     pub(super) fn on_signal(&mut self, signal: i32) {
         self.signal.get_or_insert(signal);
     }
 
     pub(super) fn on_output_lost(&mut self, error: CliError) {
         self.output_lost = Some(error.code);
-        self.errors.push(error.hint("some items may count as done although their output is lost"));
+        self.errors.push(error);
     }
 
     pub(super) fn on_message(&mut self, worker: usize, message: FromWorker) {
@@ -60,6 +57,7 @@ impl Tally {
             FromWorker::Progress(progress) => {
                 self.latest.insert(worker, progress);
             }
+            FromWorker::Estimate(_) | FromWorker::Started(_) | FromWorker::Ended(_) => {}
             FromWorker::Finished(report) => {
                 self.unfinished -= 1;
                 self.report = Some(match self.report.take() {
@@ -75,6 +73,22 @@ impl Tally {
                 }
             }
         }
+    }
+
+    /// Adds the last line of each failure's stored output, which another host may have written.
+    /// Call this after the workers have exited. The summary does without any line that we can't
+    /// read.
+    pub(super) fn read_last_lines(&mut self, job: &Job<'_>) {
+        if self.report().is_none_or(|report| report.failures.is_empty()) {
+            return;
+        }
+        let Some(report) = &mut self.report else { return };
+        let read = async {
+            let store = open::open(job.global).await?;
+            store.each(&job.name).read_last_lines(&mut report.failures).await;
+            Ok(())
+        };
+        let _ = block_on(async { clock::timeout(OUTPUT_TIMEOUT, read).await.unwrap_or(Ok(())) });
     }
 
     /// Prints the final summary and returns the exit code.
@@ -116,7 +130,7 @@ impl Tally {
     /// One worker's report is enough if that worker waited for all the other workers' items. If it
     /// left items open, every worker must have finished, because an open item may belong to a
     /// worker that was later stopped.
-    fn report(&self) -> Option<&Report> {
+    pub(super) fn report(&self) -> Option<&Report> {
         self.report.as_ref().filter(|report| report.open == 0 || self.unfinished == 0)
     }
 
@@ -171,15 +185,13 @@ impl Tally {
                 // The error that was already printed is explanation enough.
                 None => return Vec::new(),
             };
-            let mut lines: Vec<_> =
-                failures.iter().map(|failure| format!("{prefix}: left {failure}")).collect();
+            let mut lines = failure_lines(&format!("{prefix}: left"), failures);
             lines.push(format!("{prefix}: {cause}; {ran_here} of {total} succeeded here"));
             lines.push("hint: rerun the command to resume".to_owned());
             return lines;
         };
 
-        let mut lines: Vec<_> =
-            failures.iter().map(|failure| format!("{prefix}: gave up {failure}")).collect();
+        let mut lines = failure_lines(&format!("{prefix}: gave up"), failures);
         let mut summary = format!("{prefix}: {done} of {total} succeeded, {ran_here} of them here");
         if !failures.is_empty() {
             summary.push_str(&format!(", {} failed", failures.len()));
@@ -188,16 +200,41 @@ impl Tally {
             summary.push_str(&format!(", {} left to other calls", self.open()));
         }
         lines.push(summary);
-        if !failures.is_empty() && job.args.key.max_attempts.is_some() {
-            lines.push(format!(
-                "hint: to try again, raise --max-attempts, or use `leaselock forget {prefix}/ITEM`"
-            ));
-            if failures.iter().any(|failure| shorten(&failure.item) != failure.item) {
-                lines.push(format!("hint: `leaselock show {prefix}` has the keys of long items"));
-            }
+        if failures::group(failures).iter().any(|group| group.has_unnamed()) {
+            let folder = quoted(&format!("{prefix}/"));
+            lines.push(format!("hint: `leaselock ls --failed {folder}` lists them all"));
+        }
+        // An item that needs quoting would fail again, until the command is changed.
+        if self.quoting_hint(job).is_none() {
+            lines.extend(retry_hint(failures, job.args.key.max_attempts));
         }
         lines
     }
+}
+
+/// Describes the `failures` in groups, each of which begins with `heading`.
+fn failure_lines(heading: &str, failures: &[Failure]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for group in failures::group(failures) {
+        lines.push(format!("{heading} {}", group.heading()));
+        lines.extend(group.details().iter().map(|line| format!("  {line}")));
+    }
+    lines
+}
+
+/// Says how to retry the `failures`, if there are any.
+///
+/// Never suggest piping `ls --names` into `each`. The names are escaped keys, so they would run as
+/// new items.
+fn retry_hint(failures: &[Failure], max_attempts: Option<u32>) -> Option<String> {
+    let attempts = failures.iter().map(|failure| failure.attempts).max()?;
+    let hint = "hint: to retry only the failed items, rerun";
+    Some(match max_attempts {
+        Some(limit) => {
+            format!("{hint} with --max-attempts {}", limit.max(attempts).saturating_add(1))
+        }
+        None => format!("{hint} the command"),
+    })
 }
 
 #[cfg(test)]

@@ -5,8 +5,9 @@
 
 use std::io::{self, PipeReader, PipeWriter};
 use std::slice;
+use std::time::Duration;
 
-use leaselock::each::{Batch, Claim, Each, Items, Progress, Report};
+use leaselock::each::{Batch, Claim, Each, Estimate, Items, Progress, Report};
 use leaselock::{Holding, Store};
 use nix::libc::{SIGINT, SIGPIPE};
 use nix::sys::signal::{Signal, raise};
@@ -15,6 +16,10 @@ use serde::{Deserialize, Serialize};
 use crate::acquire::guard::AnyGuard;
 use crate::acquire::work_end::WorkEnd;
 use crate::acquire::{nested, request, wait};
+use crate::clock;
+use crate::commands::each::attempt::{Attempt, AttemptEnd};
+use crate::commands::each::estimates::Estimates;
+use crate::commands::each::tag::Marker;
 use crate::commands::each::team::SharedState;
 use crate::commands::each::template;
 use crate::commands::run;
@@ -40,6 +45,14 @@ pub(super) struct Parent {
     pub(super) number: usize,
 }
 
+/// What the workers must do so that the parent can show their work.
+pub(super) struct Watching {
+    /// Set with `--tag`.
+    pub(super) marker: Option<Marker>,
+    /// `None` if no progress is shown.
+    pub(super) estimates: Option<Estimates>,
+}
+
 /// The options that `each` has in addition to those of `run`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BatchOptions {
@@ -52,6 +65,9 @@ pub(super) struct BatchOptions {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum FromWorker {
     Progress(Progress),
+    Estimate(Estimate),
+    Started(Attempt),
+    Ended(AttemptEnd),
     Finished(Report),
     Interrupted(i32),
     Error(CliError),
@@ -75,6 +91,7 @@ pub(super) fn run(
     options: BatchOptions,
     items: &Items,
     parent: &Parent,
+    watching: &Watching,
 ) -> Result<u8, CliError> {
     // The parent chose one directory for all workers, so derive our own from it.
     job.done_directory = job.done_directory.numbered(parent.number as u64);
@@ -87,7 +104,7 @@ pub(super) fn run(
                 tokio::select! {
                     biased;
                     error = parent.die_with_parent() => Err(run::watchdog_error(error)),
-                    end = work(&job, options, items, &watchdog, parent, &mut ctrl_c) => end,
+                    end = work(&job, options, items, &watchdog, parent, watching, &mut ctrl_c) => end,
                 }
             });
             watchdog.kill_and_reap();
@@ -136,6 +153,7 @@ async fn work(
     items: &Items,
     watchdog: &WatchdogHandle,
     parent: &Parent,
+    watching: &Watching,
     ctrl_c: &mut Option<CtrlC>,
 ) -> Result<FromWorker, CliError> {
     let mut signals = job.listen(watchdog)?;
@@ -154,11 +172,23 @@ async fn work(
     });
     let batch = each.start_in(items, parent.shared.team_of(parent.number))?;
 
-    let mut worker = Worker { job, store, batch, signals, watchdog, ctrl_c: None };
+    let estimating = async {
+        let Some(estimates) = watching.estimates else { return std::future::pending().await };
+        let send = |estimate| parent.send(&FromWorker::Estimate(estimate));
+        estimates.run(parent.number, &store, each.estimator(items), send).await
+    };
+
+    let marker = watching.marker.as_ref();
+    let store = store.clone();
+    let mut worker = Worker { job, store, batch, signals, watchdog, parent, marker, ctrl_c: None };
     // The library also reads `LEASELOCK_HELD`, but would miss an outer command on the other side of
     // `sudo`.
     let outer_locks = Holding::new().inherited(nested::outer_locks());
-    let end = outer_locks.scope(Box::pin(worker.run_items())).await;
+    let end = tokio::select! {
+        biased;
+        end = outer_locks.scope(Box::pin(worker.run_items())) => end,
+        never = estimating => match never {},
+    };
     *ctrl_c = worker.ctrl_c;
 
     // Shut down so that a claim still in flight doesn't block its item until it expires. But if the
@@ -181,6 +211,8 @@ struct Worker<'a> {
     batch: Batch,
     signals: Signals,
     watchdog: &'a WatchdogHandle,
+    parent: &'a Parent,
+    marker: Option<&'a Marker>,
     /// Set if the user killed the child by typing ^C.
     ctrl_c: Option<CtrlC>,
 }
@@ -228,6 +260,13 @@ impl Worker<'_> {
         };
         let job = self.job.for_item(&item);
 
+        if misreader.is_none() && !self.set_tag(&item.text).await {
+            // If the release fails, the lease expires.
+            let _ = clock::timeout(wait::WITHDRAWAL_TIMEOUT, run.release_unused()).await;
+            return Ok(());
+        }
+        self.parent.send(&FromWorker::Started(Attempt::starting(&item.text, attempt)));
+
         let mut summary = Summary::default();
         let mut term = Term {
             job: &job,
@@ -240,6 +279,11 @@ impl Worker<'_> {
         if let Some(runner) = misreader {
             let reason = runner.refusal();
             job.inform(&reason);
+            self.parent.send(&FromWorker::Ended(AttemptEnd {
+                duration: Duration::ZERO,
+                exit_code: Some(exit::USAGE),
+                problem: Some(reason.clone()),
+            }));
             // No work has started, so it doesn't matter if the lease was lost.
             term.release(AnyGuard::Run(run), WorkEnd::Failed(reason)).await;
             return Ok(());
@@ -248,6 +292,8 @@ impl Worker<'_> {
         self.watchdog.send(&ToWatchdog::Item(item));
         let end = term.run(AnyGuard::Run(run)).await;
         self.ctrl_c = summary.ctrl_c;
+        self.parent.send(&FromWorker::Ended(AttemptEnd::of(&end, &summary)));
+        self.set_tag("").await;
 
         match end {
             Ok(TermEnd::WatchdogDied) => {
@@ -273,6 +319,19 @@ impl Worker<'_> {
                 job.inform(&error.message);
                 Ok(())
             }
+        }
+    }
+
+    /// With `--tag`, attributes our further output to `item`, or to no item if it's empty. Returns
+    /// `false` if a signal ended the wait for a slow reader.
+    async fn set_tag(&mut self, item: &str) -> bool {
+        let Some(marker) = self.marker else { return true };
+        let was_signalled = self.signals.last_termination_signal().is_some();
+        tokio::select! {
+            biased;
+            () = marker.write(item) => true,
+            () = std::future::ready(()), if was_signalled => false,
+            _ = self.signals.termination_signal() => false,
         }
     }
 }

@@ -11,6 +11,9 @@ mod waiters;
 
 use std::io::{self, IsTerminal};
 
+use leaselock::clock::WallTime;
+use serde_json::json;
+
 use self::listing::Listing;
 use self::table::Table;
 use crate::args::{GlobalArgs, LsArgs};
@@ -23,7 +26,7 @@ use crate::output::stdout::{self, Delivery};
 /// script doesn't assume that the listing is complete.
 pub(crate) async fn ls(global: &GlobalArgs, args: &LsArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
-    if args.names {
+    if args.names && !args.failed {
         return names::print(global, args, &store).await;
     }
     if args.waiters {
@@ -31,8 +34,11 @@ pub(crate) async fn ls(global: &GlobalArgs, args: &LsArgs) -> Result<u8, CliErro
     }
 
     let mut listing = Listing::new(global, args, &store);
-    let delivery =
-        if args.json { print_json(&mut listing).await? } else { print_table(&mut listing).await? };
+    let delivery = if args.json || args.names {
+        print_lines(args, &mut listing).await?
+    } else {
+        print_table(&mut listing).await?
+    };
     listing.hide_spinner();
 
     // Notes go to stderr, so that `| grep` and `| wc -l` see only the table. Skip them if the
@@ -48,15 +54,24 @@ pub(crate) async fn ls(global: &GlobalArgs, args: &LsArgs) -> Result<u8, CliErro
     }
 }
 
-/// Prints each record as it arrives. Stops if stdout's reader goes away, as with `| head`, to avoid
-/// wasted reads.
-async fn print_json(listing: &mut Listing<'_>) -> Result<Delivery, CliError> {
+/// Prints each record or name as it arrives. Stops if stdout's reader goes away, as with `| head`,
+/// to avoid wasted reads.
+async fn print_lines(args: &LsArgs, listing: &mut Listing<'_>) -> Result<Delivery, CliError> {
     while let Some(info) = listing.next_shown().await {
         // Otherwise our output would be appended to the spinner's line.
         if io::stdout().is_terminal() {
             listing.hide_spinner();
         }
-        if stdout::print_json_line(&info)? == Delivery::NoReader {
+        let delivery = if !args.names {
+            stdout::print_json_line(&info)?
+        } else if args.json {
+            let last_modified = info.last_modified.map(WallTime::from);
+            stdout::print_json_line(&json!({ "name": info.name, "last_modified": last_modified }))?
+        } else {
+            // A valid name has no control characters.
+            stdout::print(&info.name)?
+        };
+        if delivery == Delivery::NoReader {
             return Ok(Delivery::NoReader);
         }
     }

@@ -1,0 +1,111 @@
+//! `--tag`: starts each line of a child's output with its item.
+//!
+//! All of a worker's children write to the same pipes, which the parent may read much later. So
+//! before and after each child, the worker writes two lines into those pipes: a random [`Marker`],
+//! and the tag for what follows. The parent's [`Tagger`] removes both.
+
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use nix::errno::Errno;
+
+use crate::clock;
+use crate::output::{format, stderr};
+
+/// A pipe accepts a write of this size either whole or not at all.
+const ATOMIC_BYTES: usize = 512;
+/// How long to wait before trying a full pipe again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Returns the text that precedes each line of `item`'s output.
+pub(super) fn of(item: &str) -> String {
+    if item.is_empty() { String::new() } else { format!("{}\t", format::printable(item)) }
+}
+
+/// A line that no child will print, not even a nested `each`.
+#[derive(Clone)]
+pub(super) struct Marker(String);
+
+impl Marker {
+    pub(super) fn new() -> Self {
+        Self(format!("leaselock-tag-{:016x}\n", RandomState::new().hash_one(0)))
+    }
+
+    /// Tells the parent that this worker's further output belongs to `item`, or to no item if it's
+    /// empty. Waits while a pipe is full, without blocking the thread.
+    pub(super) async fn write(&self, item: &str) {
+        let lines = format!("{}{}\n", self.0, of(item));
+        for pipe in [io::stdout().as_fd(), io::stderr().as_fd()] {
+            for chunk in lines.as_bytes().chunks(ATOMIC_BYTES) {
+                // After any other error, nobody is reading the pipe.
+                while stderr::write_to(pipe, chunk, Some(Duration::ZERO)) == Err(Errno::ETIMEDOUT) {
+                    clock::sleep(RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+}
+
+/// Adds the tags to the output from one pipe.
+pub(super) struct Tagger {
+    marker: Marker,
+    tag: Vec<u8>,
+    position: Position,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Position {
+    StartOfLine,
+    WithinLine,
+    AfterMarker,
+}
+
+impl Tagger {
+    pub(super) fn new(marker: Marker) -> Self {
+        Self { marker, tag: Vec::new(), position: Position::StartOfLine }
+    }
+
+    /// Returns what to print for `lines`, the next output from the pipe.
+    pub(super) fn tag(&mut self, lines: &[u8]) -> Vec<u8> {
+        let mut output = Vec::with_capacity(lines.len());
+        for line in lines.split_inclusive(|byte| *byte == b'\n') {
+            if self.position == Position::AfterMarker {
+                self.tag = line.strip_suffix(b"\n").unwrap_or(line).to_vec();
+                self.position = Position::StartOfLine;
+            } else if let Some(unfinished) = line.strip_suffix(self.marker.0.as_bytes()) {
+                // End the child's last line, or the next item's tag wouldn't start a line.
+                if !unfinished.is_empty() || self.position == Position::WithinLine {
+                    self.append(&[unfinished, b"\n"].concat(), &mut output);
+                }
+                self.position = Position::AfterMarker;
+            } else {
+                self.append(line, &mut output);
+            }
+        }
+        output
+    }
+
+    fn append(&mut self, line: &[u8], output: &mut Vec<u8>) {
+        if self.position == Position::StartOfLine {
+            output.extend_from_slice(&self.tag);
+        }
+        output.extend_from_slice(line);
+        self.position =
+            if line.ends_with(b"\n") { Position::StartOfLine } else { Position::WithinLine };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_that_arrives_in_chunks_gets_one_tag_and_an_end() {
+        let mut tagger = Tagger::new(Marker("M\n".to_owned()));
+        let chunks = ["ours\nM\n", "a\t\n\nlo", "ng", "M\n\nours\n"];
+        let output = chunks.map(|chunk| tagger.tag(chunk.as_bytes())).concat();
+        assert_eq!(output, b"ours\na\t\na\tlong\nours\n");
+    }
+}
