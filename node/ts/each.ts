@@ -82,10 +82,12 @@ export interface BatchInfo {
   prefix: string;
   firstListLength: number;
   succeeded: number;
-  running: { item: string; owner: Owner }[];
+  running: { item: string; owner: Owner; startedAt: Date }[];
   failures: ItemFailure<string>[];
   /** The items whose last attempt was interrupted. These aren't included in `failures`. */
   interrupted: ItemFailure<string>[];
+  /** `firstListLength` minus the items above. This is too low if later calls have run other items. */
+  notStarted: number;
   /** When any item's record was last written. */
   changedAt: Date | null;
 }
@@ -100,6 +102,8 @@ export interface ItemFailure<T extends Item = Item> {
   attempts: number;
   /** How the last attempt ended: the error's name, or "expired" after a crash. */
   reason: string;
+  /** The last line that `keepOutput` stored for the last attempt. Only `Each.inspect` reads it. */
+  lastLine?: string;
   /** The last error that the item's work threw in this call, if this call ran it. */
   error?: unknown;
 }

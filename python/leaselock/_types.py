@@ -123,12 +123,13 @@ class PruneReport(TypedDict):
 
 
 class ItemFailure(TypedDict):
-    """A batch item whose last attempt was unsuccessful."""
+    """A batch item whose last attempt was unsuccessful. Only `Each.inspect` reads the `last_line` of its output."""
 
     item: Any
     key: str
     attempts: int
     reason: str
+    last_line: NotRequired[str]
 
 
 class BatchReport(TypedDict):
@@ -147,6 +148,7 @@ class RunningItem(TypedDict):
 
     item: str
     owner: Owner
+    started_at: str
 
 
 class BatchInfo(TypedDict):
@@ -158,6 +160,7 @@ class BatchInfo(TypedDict):
     running: list[RunningItem]
     failures: list[ItemFailure]
     interrupted: list[ItemFailure]
+    not_started: int
     changed_at: str | None
 
 

@@ -728,7 +728,7 @@ fn show_says_how_far_a_stopped_batch_has_come() {
     parent.output();
 
     let shown = stdout(&sandbox.output(&["show", "job"]));
-    assert!(shown.contains(" 1 succeeded, 0 running, 1 failed, 1 interrupted\n"), "{shown}");
+    assert!(shown.contains(" 1 succeeded, 0 running, 1 failed, 1 interrupted, "), "{shown}");
     assert!(shown.contains("\nchanged ") && shown.contains("\ninterrupted \"slow\""), "{shown}");
     assert_eq!(sandbox.show("job")["changed_at"], sandbox.show("job/slow")["last_modified"]);
 
@@ -746,7 +746,6 @@ fn long_item_is_shortened_for_people_but_not_in_the_json_report() {
     let printed = stderr(&output);
     assert_eq!(printed.matches(&item).count(), 1, "{printed}");
     assert!(printed.contains(&format!("job/{}…: attempt 1 failed", &item[..80])), "{printed}");
-    assert!(printed.contains("`leaselock show job` has the keys"), "{printed}");
 
     let name = format!("job/{item}");
     for arguments in [["show", "job"], ["show", &name], ["history", "job"], ["ls", "--all"]] {
@@ -819,15 +818,14 @@ fn terminal_shows_a_bar_that_leaves_the_output_alone() {
     fs::write(sandbox.file("cmd"), script).unwrap();
     terminal.run("seq 2 | leaselock each job -- sh cmd");
 
-    terminal.wait_to_see("[############------------] 1 of 2 succeeded in this call");
+    terminal.wait_to_see("[######------] 1 of 2 done");
     go(&sandbox);
     terminal.wait_to_see("\nhalf\n");
     fs::write(sandbox.file("end"), "").unwrap();
 
     let screen = terminal.assert_as_before(0);
-    let lines =
-        "\nout\nhalf whole\nleaselock: job: 2 of 2 items succeeded, 2 of them here\ncode 0\n";
-    assert!(screen.contains(lines), "{screen}");
+    assert!(screen.contains("\nout\nhalf whole\n[############] 2 of 2 done"), "{screen}");
+    assert!(screen.contains("\nleaselock: job: 2 of 2 items succeeded, 2 of them"), "{screen}");
 }
 
 #[test]

@@ -52,6 +52,7 @@ mod detached;
 mod doctor;
 mod done_file;
 mod each;
+mod each_watching;
 mod elect;
 mod exclusion;
 mod exit_codes;
