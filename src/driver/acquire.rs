@@ -83,8 +83,8 @@ impl Drop for AcquireHandle {
     }
 }
 
-/// Defines the three acquire methods: one waits forever, one doesn't wait, and one takes a timeout.
-/// Each forwards its arguments to `$contend`, along with the matching [`Wait`].
+/// Defines the three acquire methods: one waits for `self.timeout`, one doesn't wait, and one takes
+/// a timeout. Each forwards its arguments to `$contend`, along with the matching [`Wait`].
 macro_rules! waiting_methods {
     (
         $(#[$docs:meta])+
@@ -93,7 +93,7 @@ macro_rules! waiting_methods {
     ) => {
         $(#[$docs])+
         pub async fn $name(&self, $($argument: $kind),*) -> Result<$guard> {
-            self.$contend($($argument,)* proto::machine::Wait::Forever).await
+            self.$name_timeout($($argument,)* self.timeout).await
         }
 
         /// Acquires the lock if it is free, without waiting.

@@ -90,6 +90,15 @@ impl GuardList {
         leases
     }
 
+    /// Refreshes the guards under `ticket`, so that they notice that it has ended.
+    pub(super) fn refresh_under(&self, ticket: &Arc<LeaseState>) {
+        for state in self.copy().iter().filter_map(|guard| guard.state.upgrade()) {
+            if state.is_under(ticket) {
+                state.refresh();
+            }
+        }
+    }
+
     /// Wakes the records of any broken guards under `ticket`, so that their machines notice the
     /// breaks. Those records have no timer to wake them.
     pub(super) fn wake_broken(&self, ticket: &Arc<LeaseState>) {

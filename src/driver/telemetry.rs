@@ -1,4 +1,5 @@
-//! Logs and metrics for acquisitions and releases.
+//! Metrics and diagnostic logs for acquisitions and releases. A lock's four events are in
+//! [`events`](crate::lease::events).
 //!
 //! The `tracing` subscriber and the metrics recorder are user code, and may panic (hazard H31).
 //! Tickets (places in a lock's queue) are leases too, but the program didn't ask for them, so they
@@ -9,10 +10,10 @@ use proto::protocol::expiry::ExpiryRule;
 use proto::record::{Kind, Record};
 use proto::types::error::Error;
 use proto::types::holder::HolderId;
-use proto::types::token::FencingToken;
 
 use crate::driver::outcome::AcquireOutcome;
 use crate::runtime::clock::ClockReading;
+use crate::runtime::log_queue::log_later;
 
 /// Counts an acquisition attempt.
 pub(super) fn report_attempt() {
@@ -28,23 +29,14 @@ pub(super) fn report_if_busy(outcome: &AcquireOutcome) {
 
 /// Reports that `request` was granted a lease. `entry` is the id of the lease's entry in the
 /// record.
-pub(super) fn report_acquired(
-    lock: &str,
-    request: &AcquireRequest,
-    entry: HolderId,
-    token: FencingToken,
-    now: ClockReading,
-) {
+pub(super) fn report_grant(request: &AcquireRequest, entry: HolderId, now: ClockReading) {
     if request.kind != Kind::Ticket {
         metrics::counter!("leaselock_acquired_total").increment(1);
         metrics::histogram!("leaselock_wait_seconds").record(now.since(request.since));
     }
 
-    // After a hand-off, the entry still has an earlier request's id. There can be thousands of
-    // hand-offs per second, so count them instead of logging them.
-    if entry == request.id {
-        tracing::info!(%lock, %token, holder = %request.id, "acquired");
-    } else {
+    // After a hand-off, the entry still has an earlier request's id.
+    if entry != request.id {
         metrics::counter!("leaselock_local_handovers_total").increment(1);
     }
 }
@@ -63,15 +55,15 @@ pub(super) fn report_if_resized(lock: &str, request: &AcquireRequest, record: &R
 }
 
 /// Reports that we replaced a holder whose lease had expired. `rule` is how we proved the expiry.
-pub(super) fn report_takeover(lock: &str, rule: ExpiryRule) {
-    tracing::info!(%lock, rule = rule.as_str(), "took over an expired lease");
+pub(super) fn report_takeover(name: &str, rule: ExpiryRule) {
+    log_later!(INFO, record = name, rule = rule.as_str(), "took over an expired lease");
     metrics::counter!("leaselock_takeovers_total", "rule" => rule.as_str()).increment(1);
 }
 
 /// Logs a release that the store didn't confirm. If the guard was dropped, this is the only sign of
 /// the problem.
-pub(super) fn report_unconfirmed_release(lock: &str) {
-    tracing::warn!(%lock, "the release is not confirmed");
+pub(super) fn report_unconfirmed_release(name: &str) {
+    log_later!(WARN, record = name, "the release is not confirmed");
 }
 
 /// Logs why the store refused a release. No API call returns this error, so the CLI and the Node.js

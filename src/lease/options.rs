@@ -93,6 +93,9 @@ pub struct LockOptions {
     /// Only for an election's candidates.
     #[doc(hidden)]
     pub yields_after_failure: bool,
+    /// Whether the record is one of the library's own, and so has no events.
+    #[doc(hidden)]
+    pub is_internal: bool,
     /// How often to poll while the lock is busy.
     #[doc(hidden)]
     pub polling: PollPolicy,
@@ -115,6 +118,7 @@ impl Default for LockOptions {
             store_clock: true,
             local_handoff: true,
             yields_after_failure: false,
+            is_internal: false,
             polling: PollPolicy::new(),
             dead_if: None,
         }

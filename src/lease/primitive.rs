@@ -56,6 +56,7 @@ impl Primitive {
             store_clock: _,
             local_handoff: _,
             yields_after_failure: _,
+            is_internal: _,
             max_hold: _,
             renew_every,
             auto_renew,

@@ -23,7 +23,7 @@ use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::lease::setters::{further_setters, option_methods};
-use crate::primitives::methods::flush_method;
+use crate::primitives::methods::{flush_method, timeout_method};
 use crate::primitives::{detached, observe};
 
 /// A named distributed lock on a store.
@@ -48,6 +48,7 @@ use crate::primitives::{detached, observe};
 pub struct Lock {
     target: LockTarget,
     options: LockOptions,
+    timeout: Option<Duration>,
 }
 
 impl fmt::Debug for Lock {
@@ -61,13 +62,14 @@ impl fmt::Debug for Lock {
 
 impl Lock {
     pub(crate) fn new(target: LockTarget) -> Self {
-        Self { target, options: LockOptions::default() }
+        Self { target, options: LockOptions::default(), timeout: None }
     }
 
     option_methods!(r#"let lock = store.lock("etl/nightly")"#);
+    timeout_method!(r#"let lock = store.lock("etl/nightly")"#);
     further_setters!(r#"let lock = store.lock("etl/nightly")"#);
 
-    /// Acquires the lock, waiting until it's available.
+    /// Acquires the lock, waiting until it's available or the [`timeout`](Self::timeout) expires.
     ///
     /// While waiting, this polls with conditional reads. See [`PollPolicy`](crate::PollPolicy).
     ///
@@ -83,6 +85,7 @@ impl Lock {
     /// ```
     ///
     /// # Errors
+    /// - [`Busy`](ErrorKind::Busy): the timeout expired.
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions) or [`InvalidName`](ErrorKind::InvalidName):
     ///   the options or the name are invalid. No request was sent.
     /// - [`UnfitStore`](ErrorKind::UnfitStore): the store is unsuitable for locking.
@@ -113,7 +116,11 @@ impl Lock {
     /// lock for about a TTL. In such functions, use [`acquire_timeout`](Self::acquire_timeout)
     /// instead.
     pub async fn acquire(&self) -> Result<LockGuard> {
-        self.target.guard(&self.options, Wait::Forever).await
+        let wait = match self.timeout {
+            None => Wait::Forever,
+            limit => Wait::from_timeout(limit, self.target.client.store.clock.now().boot),
+        };
+        self.target.guard_for_caller(&self.options, wait).await
     }
 
     /// Acquires the lock if it is free, without waiting.
@@ -147,7 +154,7 @@ impl Lock {
     /// # Cancel safety
     /// Same as [`acquire`](Self::acquire).
     pub async fn try_acquire(&self) -> Result<LockGuard> {
-        self.target.guard(&self.options, Wait::Try).await
+        self.target.guard_for_caller(&self.options, Wait::Try).await
     }
 
     /// Acquires the lock, waiting for at most `limit`.
@@ -178,12 +185,13 @@ impl Lock {
     /// Same as [`acquire`](Self::acquire).
     pub async fn acquire_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<LockGuard> {
         let now = self.target.client.store.clock.now().boot;
-        self.target.guard(&self.options, Wait::from_timeout(limit.into(), now)).await
+        self.target.guard_for_caller(&self.options, Wait::from_timeout(limit.into(), now)).await
     }
 
     /// Acquires the lock, runs `work`, and releases the lock.
     ///
-    /// If the lease is lost, the work is dropped immediately.
+    /// If the lease is lost, the work is dropped immediately. To limit the wait for the lock, set a
+    /// [`timeout`](Self::timeout).
     ///
     /// The lock's history shows `failed` if the work panics or returns `Err`, and `interrupted` if
     /// it's dropped. For an `Err`, only the type is stored, because the message may contain

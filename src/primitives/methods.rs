@@ -1,9 +1,35 @@
-//! A macro that defines and documents a method shared by locks and keys.
-//!
-//! The type must have a `target: LockTarget` field. The arguments fill in the doc example: a
-//! statement that creates the primitive, a call that waits for it, and the name of its variable.
+//! Macros that define and document methods shared by several primitives.
+
+/// Defines `timeout` for a primitive with a field of that name. The argument starts the statement
+/// in the doc example.
+macro_rules! timeout_method {
+    ($example:literal) => {
+        /// Sets how long `acquire` and `with` wait before they fail with
+        /// [`Busy`](crate::ErrorKind::Busy).
+        ///
+        /// Defaults to `None`, which waits forever. Zero doesn't wait. The timeout applies to each
+        /// call, as in [`Lock::acquire_timeout`](crate::Lock::acquire_timeout), and doesn't limit
+        /// the work.
+        ///
+        /// ```
+        /// # use std::time::Duration;
+        /// # use leaselock::{Store, quorum::Quorum};
+        /// # fn example(store: Store, quorum: Quorum) {
+        #[doc = concat!($example, ".timeout(Duration::from_secs(60));")]
+        /// # }
+        /// ```
+        #[must_use = "it returns the changed value"]
+        pub fn timeout(mut self, limit: impl Into<Option<std::time::Duration>>) -> Self {
+            self.timeout = limit.into();
+            self
+        }
+    };
+}
 
 /// Defines `flush` for a primitive backed by a single record.
+///
+/// The type must have a `target: LockTarget` field. The arguments fill in the doc example: a
+/// statement that creates the primitive, a call that waits for it, and the name of its variable.
 macro_rules! flush_method {
     ($make:literal, $wait:literal, $this:literal) => {
         /// Waits for this name's background cleanup, in which cancelled waiters leave the queue and
@@ -39,4 +65,4 @@ macro_rules! flush_method {
     };
 }
 
-pub(super) use flush_method;
+pub(super) use {flush_method, timeout_method};

@@ -4,6 +4,7 @@
 //! `protocol::admission` decides who may hold the lock, so this module only selects the mode.
 
 use std::fmt;
+use std::time::Duration;
 
 use proto::protocol::admission::Access;
 use proto::record::Mode;
@@ -13,6 +14,7 @@ use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
 use crate::lease::setters::option_methods;
 use crate::primitives::lock::Lock;
+use crate::primitives::methods::timeout_method;
 
 /// A distributed read-write lock, held by one writer or by up to 1,024 readers.
 ///
@@ -54,6 +56,7 @@ use crate::primitives::lock::Lock;
 pub struct RwLock {
     target: LockTarget,
     options: LockOptions,
+    timeout: Option<Duration>,
 }
 
 impl fmt::Debug for RwLock {
@@ -69,22 +72,23 @@ impl RwLock {
     pub(crate) fn new(mut target: LockTarget) -> Self {
         // Without the queue, overlapping readers could starve a writer.
         target.access.queue = true;
-        Self { target, options: LockOptions::default() }
+        Self { target, options: LockOptions::default(), timeout: None }
     }
 
     option_methods!(r#"let table = store.rwlock("tables/orders")"#);
+    timeout_method!(r#"let table = store.rwlock("tables/orders")"#);
 
     /// Returns the shared (read) lock, with this handle's options. A reader waits behind any
     /// writers that arrived before it.
     pub fn reader(&self) -> Lock {
         let access = Access { mode: Mode::Shared, ..self.target.access };
         let target = LockTarget { access, primitive: Primitive::Reader, ..self.target.clone() };
-        Lock::new(target).options(self.options.clone())
+        Lock::new(target).options(self.options.clone()).timeout(self.timeout)
     }
 
     /// Returns the exclusive (write) lock, with this handle's options. Readers and writers that
     /// arrive later wait behind this writer.
     pub fn writer(&self) -> Lock {
-        Lock::new(self.target.clone()).options(self.options.clone())
+        Lock::new(self.target.clone()).options(self.options.clone()).timeout(self.timeout)
     }
 }

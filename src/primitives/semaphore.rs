@@ -5,6 +5,7 @@
 //! them.
 
 use std::fmt;
+use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
 use proto::machine::{Update, limit_mismatch, wrong_kind};
@@ -18,6 +19,7 @@ use crate::driver::client::check_permits;
 use crate::lease::options::LockOptions;
 use crate::lease::setters::option_methods;
 use crate::primitives::lock::Lock;
+use crate::primitives::methods::timeout_method;
 
 /// A distributed counting semaphore for up to 1,024 holders, each with one or more permits.
 ///
@@ -61,6 +63,7 @@ use crate::primitives::lock::Lock;
 pub struct Semaphore {
     target: LockTarget,
     options: LockOptions,
+    timeout: Option<Duration>,
 }
 
 impl fmt::Debug for Semaphore {
@@ -77,7 +80,11 @@ impl Semaphore {
     pub(crate) fn new(target: LockTarget, limit: u32) -> Self {
         // Without the queue, small requests could starve a request for many permits.
         let access = Access { mode: Mode::Shared, limit, queue: true, ..Access::EXCLUSIVE };
-        Self { target: LockTarget { access, ..target }, options: LockOptions::default() }
+        Self {
+            target: LockTarget { access, ..target },
+            options: LockOptions::default(),
+            timeout: None,
+        }
     }
 
     /// Returns the total number of permits that this handle was opened with.
@@ -86,6 +93,7 @@ impl Semaphore {
     }
 
     option_methods!(r#"let licences = store.semaphore("licences/solver", 4)"#);
+    timeout_method!(r#"let licences = store.semaphore("licences/solver", 4)"#);
 
     /// Returns a lock that acquires this many permits, with this handle's options.
     ///
@@ -95,7 +103,8 @@ impl Semaphore {
     /// zero or exceeds the limit, or if the limit isn't between 1 and 65,536.
     pub fn permits(&self, permits: u32) -> Lock {
         let access = Access { permits, ..self.target.access };
-        Lock::new(LockTarget { access, ..self.target.clone() }).options(self.options.clone())
+        let target = LockTarget { access, ..self.target.clone() };
+        Lock::new(target).options(self.options.clone()).timeout(self.timeout)
     }
 
     /// Changes the semaphore's stored limit, and returns a handle with the new limit.

@@ -1,0 +1,371 @@
+//! Checks the four events of every primitive, and that a subscriber can't delay a renewal.
+//!
+//! These tests have their own process, because some of them block its one queue of events.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::{Arc, LazyLock, Mutex, mpsc};
+use std::thread;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{join_all, try_join_all};
+use leaselock::quorum::Quorum;
+use leaselock::testing::FakeStore;
+use leaselock::{Break, Error, ErrorKind, LockGuard, TaskRuntime, block_on};
+use tracing::field::Field;
+use tracing::subscriber::DefaultGuard;
+use tracing::{Dispatch, Event, Instrument, dispatcher, info_span};
+use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+use tracing_subscriber::registry::Registry;
+
+const PATIENCE: Duration = Duration::from_secs(120);
+
+fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+/// An event's fields, along with its `target` and `span`.
+type Fields = BTreeMap<&'static str, String>;
+
+struct Listener<F>(F);
+
+impl<F: Fn(Fields) + Send + Sync + 'static> Layer<Registry> for Listener<F> {
+    fn on_event(&self, event: &Event<'_>, context: Context<'_, Registry>) {
+        let mut fields = Fields::from([("target", event.metadata().target().to_owned())]);
+        fields.extend(context.event_span(event).map(|span| ("span", span.name().to_owned())));
+        event.record(&mut |field: &Field, value: &dyn Debug| {
+            fields.insert(field.name(), format!("{value:?}"));
+        });
+        self.0(fields);
+    }
+}
+
+fn subscriber(listener: impl Fn(Fields) + Send + Sync + 'static) -> Dispatch {
+    // While there is only one subscriber, `tracing` lets the first thread to reach an event decide
+    // for all threads whether it's enabled.
+    static SECOND: LazyLock<Dispatch> =
+        LazyLock::new(|| Dispatch::new(Registry::default().with(LevelFilter::OFF)));
+    LazyLock::force(&SECOND);
+    Dispatch::new(Registry::default().with(Listener(listener)).with(LevelFilter::INFO))
+}
+
+/// Everything that is logged on behalf of this thread.
+struct Log {
+    lines: Arc<Mutex<Vec<Fields>>>,
+    _installed: DefaultGuard,
+}
+
+impl Log {
+    fn start() -> Self {
+        let lines = Arc::<Mutex<Vec<Fields>>>::default();
+        let shared = Arc::clone(&lines);
+        let subscriber = subscriber(move |fields| shared.lock().expect("locks").push(fields));
+        Self { lines, _installed: dispatcher::set_default(&subscriber) }
+    }
+
+    /// Removes and returns the lock events so far, each with its name as `event`.
+    fn take_fields(&self) -> Vec<Fields> {
+        let lines = std::mem::take(&mut *self.lines.lock().expect("locks"));
+        let event = |mut fields: Fields| {
+            let name = fields["target"].strip_prefix("leaselock::events::")?.to_owned();
+            fields.insert("event", name);
+            Some(fields)
+        };
+        lines.into_iter().filter_map(event).collect()
+    }
+
+    /// Like `take_fields`, but returns each event as `EVENT LOCK`.
+    fn take(&self) -> Vec<String> {
+        self.take_fields().iter().map(|it| format!("{} {}", it["event"], it["lock"])).collect()
+    }
+}
+
+/// Runs `work` without a listener, as befits another process.
+async fn unheard<T>(work: impl Future<Output = T>) -> T {
+    tracing::instrument::WithSubscriber::with_subscriber(work, Dispatch::none()).await
+}
+
+/// Waits for `acquisition`, while the other process holds `blocker` for `time`.
+async fn behind<T>(
+    fake: &FakeStore,
+    blocker: LockGuard,
+    time: Duration,
+    acquisition: impl Future<Output = T>,
+) -> T {
+    let hold = async {
+        fake.advance(time).await;
+        blocker.release().await.expect("releases");
+    };
+    tokio::join!(biased; acquisition, hold).0
+}
+
+async fn nothing(_: &LockGuard) -> Result<(), Error> {
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_wait_is_reported_once_and_all_events_are_in_the_callers_span() {
+    let (log, fake) = (Log::start(), FakeStore::new());
+    let busy = unheard(fake.make_busy("a")).await.unwrap();
+    let lock = fake.store().lock("a");
+
+    // This is long enough for the waiter to take a ticket.
+    let acquisition = lock.acquire().instrument(info_span!("job"));
+    let guard = behind(&fake, busy, seconds(100), acquisition).await.unwrap();
+    let token = guard.token().to_string();
+    fake.advance(seconds(7)).await;
+    guard.release().instrument(info_span!("other")).await.unwrap();
+
+    let [waiting, acquired, released] = &log.take_fields()[..] else { panic!("three events") };
+    let events = [waiting, acquired, released];
+    assert_eq!(events.map(|it| &it["event"]), ["waiting", "acquired", "released"]);
+    assert!(events.iter().all(|it| it["span"] == "job" && it["lock"] == "a"), "{events:?}");
+    assert!(waiting["holder"].starts_with("another process on "), "{waiting:?}");
+    assert_eq!([&acquired["token"], &released["token"]], [&token; 2]);
+    assert!((100_000..120_000).contains(&acquired["waited_ms"].parse().unwrap()), "{acquired:?}");
+    assert!((7_000..20_000).contains(&released["held_ms"].parse().unwrap()), "{released:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_without_a_guard_never_reports_one() {
+    let (log, fake) = (Log::start(), FakeStore::new());
+    let _busy = unheard(fake.make_busy("b")).await.unwrap();
+
+    fake.store().lock("b").try_acquire().await.unwrap_err();
+    assert_eq!(log.take(), [""; 0]);
+
+    fake.store().lock("b").fair().acquire_timeout(seconds(60)).await.unwrap_err();
+    assert_eq!(log.take(), ["waiting b"]);
+
+    fake.store().lock_all(["a", "b", "c"]).acquire_timeout(seconds(60)).await.unwrap_err();
+    assert_eq!(log.take(), ["waiting b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn loss_is_reported_with_its_reason_instead_of_a_release() {
+    let (log, fake) = (Log::start(), FakeStore::new());
+    let guard = fake.store().lock("a").acquire().instrument(info_span!("job")).await.unwrap();
+
+    fake.lose_lease("a").await.unwrap();
+    let [_, lost] = &log.take_fields()[..] else { panic!("two events") };
+    assert_eq!([&lost["event"], &lost["reason"], &lost["span"]], ["lost", "broken", "job"]);
+    assert_eq!(lost["token"], guard.token().to_string());
+
+    guard.release().await.unwrap_err();
+    assert_eq!(log.take(), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn loss_that_only_the_last_write_finds_is_a_loss() {
+    let (log, fake) = (Log::start(), FakeStore::new());
+    let other = fake.other_process();
+
+    let guard = fake.store().lock("a").acquire().await.unwrap();
+    other.lock("a").break_lease(Break::force().now()).await.unwrap();
+    assert_eq!(guard.release().await.unwrap_err().kind(), ErrorKind::Lost);
+    assert_eq!(log.take(), ["acquired a", "lost a"]);
+
+    // Recording this success takes a second lease, which the caller never sees.
+    let work = async |_: &_| other.once("k").break_lease(Break::force().now()).await.map(drop);
+    let _ = fake.store().once("k").run(work).await;
+    assert_eq!(log.take(), ["acquired k", "lost k"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn holders_under_a_ticket_report_their_losses_unasked() {
+    let (log, fake) = (Log::start(), FakeStore::new());
+    let reader = fake.store().rwlock("a").reader();
+    let crowd = try_join_all((0..6).map(|_| reader.acquire())).await.unwrap();
+    assert!(crowd.iter().any(|guard| guard.watch().is_under_ticket()));
+    log.take();
+
+    fake.start_outage();
+    fake.advance(seconds(60)).await;
+
+    assert_eq!(log.take(), ["lost a"; 6]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn dropped_guard_and_shutdown_report_a_release() {
+    let (log, fake) = (Log::start(), FakeStore::new());
+
+    drop(fake.store().lock("a").acquire().await.unwrap());
+    fake.advance(Duration::ZERO).await;
+    assert_eq!(log.take(), ["acquired a", "released a"]);
+
+    let _guard = fake.store().lock("b").acquire().await.unwrap();
+    fake.store().shutdown().await;
+    assert_eq!(log.take(), ["acquired b", "released b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hand_offs_never_show_two_holders() {
+    let (log, fake) = (Log::start(), FakeStore::new());
+    let lock = fake.store().lock("a");
+    let first = lock.acquire().await.unwrap();
+
+    behind(&fake, first, seconds(1), join_all((0..3).map(|_| lock.with(nothing)))).await;
+
+    let events = log.take();
+    assert_eq!(events[..4], ["acquired a", "waiting a", "waiting a", "waiting a"]);
+    assert_eq!(events[4..], ["released a", "acquired a"].repeat(4)[..7]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_kind_of_waiter_reports_its_wait_and_its_hold() {
+    let (log, fake) = (Log::start(), FakeStore::new());
+    let (own, other) = (fake.store(), fake.other_process());
+    let pairs = [
+        (own.lock("a").fair(), other.lock("a")),
+        (own.lock("b").local_handoff(false), own.lock("b")),
+        (own.rwlock("c").reader(), other.rwlock("c").writer()),
+        (own.rwlock("d").writer(), other.rwlock("d").reader()),
+        (own.semaphore("e", 3).permits(2), other.semaphore("e", 3).permits(2)),
+        (own.election("f").to_lock(), other.election("f").to_lock()),
+    ];
+    for (lock, blocker) in pairs {
+        let blocker = unheard(blocker.acquire()).await.unwrap();
+        behind(&fake, blocker, seconds(40), lock.with(nothing)).await.unwrap();
+
+        let expected = ["waiting", "acquired", "released"];
+        assert_eq!(log.take(), expected.map(|event| format!("{event} {}", lock.name())));
+    }
+
+    let busy = unheard(fake.make_busy("k")).await.unwrap();
+    behind(&fake, busy, seconds(40), own.once("k").run(nothing)).await.unwrap();
+    assert_eq!(log.take(), ["waiting k", "acquired k", "released k"]);
+    own.once("k").run(nothing).await.unwrap();
+    assert_eq!(log.take(), [""; 0], "a stored result takes no lease");
+}
+
+#[tokio::test(start_paused = true)]
+async fn set_of_locks_reports_only_the_locks_that_it_keeps() {
+    let (log, fake) = (Log::start(), FakeStore::new());
+    let busy = unheard(fake.make_busy("b")).await.unwrap();
+    let locks = fake.store().lock_all(["a", "b", "c"]);
+
+    let guard = behind(&fake, busy, seconds(40), locks.acquire()).await.unwrap();
+    assert_eq!(log.take(), ["waiting b", "acquired a", "acquired b", "acquired c"]);
+
+    guard.release().await.unwrap();
+    let mut events = log.take();
+    events.sort();
+    assert_eq!(events, ["released a", "released b", "released c"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn quorum_reports_one_lock_and_not_its_members() {
+    let log = Log::start();
+    let open = async |name| {
+        let builder = leaselock::Store::builder(format!("memory:///{name}"));
+        builder.runtime(TaskRuntime::Current).open().await.unwrap()
+    };
+    let stores = join_all(["x", "y", "z"].map(open)).await;
+    let lock = Quorum::new(stores.clone()).unwrap().lock("a");
+
+    let guard = lock.acquire().await.unwrap();
+    let mut waiter = lock.acquire().boxed();
+    while log.lines.lock().unwrap().iter().all(|line| line["message"] != "waiting") {
+        assert!((&mut waiter).now_or_never().is_none());
+        tokio::task::yield_now().await;
+    }
+    drop(waiter);
+    guard.release().await.unwrap();
+    assert_eq!(log.take(), ["acquired a", "waiting a", "released a"]);
+
+    let guard = lock.acquire().await.unwrap();
+    for store in &stores {
+        let _ = store.lock("a").break_lease(Break::force().now()).await;
+    }
+    guard.confirm().await.unwrap_err();
+    guard.release().await.unwrap_err();
+    assert_eq!(log.take(), ["acquired a", "lost a"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn internal_records_have_no_events() {
+    let (log, fake) = (Log::start(), FakeStore::new());
+    let store = fake.store();
+
+    store.each("e").run(["x"], async |_, guard| nothing(guard).await).await.unwrap();
+    assert_eq!(log.take(), ["acquired e/x", "released e/x"]);
+
+    let schedule = leaselock::schedule::Schedule::parse("3650d", Some("UTC")).unwrap();
+    let work = async |guard: &LockGuard| store.output("job").keep(guard.token(), "text").await;
+    store.once_per("job", schedule).run(work).await.unwrap();
+    assert_eq!(log.take(), ["acquired job", "released job"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_guard_of_a_detached_lease_has_its_own_events() {
+    let (log, fake) = (Log::start(), FakeStore::new());
+    let lock = fake.store().lock("a").auto_renew(false);
+
+    let lease = lock.acquire().await.unwrap().detach().await.unwrap();
+    let [_, released] = &log.take_fields()[..] else { panic!("two events") };
+    assert_eq!([&released["event"], &released["detached"]], ["released", "true"]);
+
+    let lease = lock.resume(lease.holder).await.unwrap().detach().await.unwrap();
+    lock.release_detached(lease.holder).await.unwrap();
+    assert_eq!(log.take(), ["acquired a", "released a"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn panicking_subscriber_costs_no_guard() {
+    let panics = subscriber(|_| std::panic::resume_unwind(Box::new("code of the user")));
+    let _installed = dispatcher::set_default(&panics);
+    let fake = FakeStore::new();
+    let busy = fake.make_busy("a").await.unwrap();
+
+    behind(&fake, busy, seconds(1), fake.store().lock("a").with(nothing)).await.unwrap();
+}
+
+/// Causes each of the four events.
+async fn cause_all_events(fake: &FakeStore) {
+    let lock = fake.store().lock("a");
+    let first = lock.acquire().await.expect("is free");
+    let mut second = lock.acquire().boxed();
+    assert!((&mut second).now_or_never().is_none());
+    drop(first);
+    let _second = second.await.expect("is handed off");
+    fake.lose_lease("a").await.expect("is held");
+}
+
+#[test]
+fn lease_is_renewed_while_the_subscriber_is_blocked() {
+    for event in ["lost", "waiting", "acquired", "released"] {
+        let (on_blocked, blocked) = mpsc::channel();
+        let gate = Arc::new(Mutex::new(()));
+        let closed = gate.lock().unwrap();
+        let blocking = subscriber({
+            let gate = Arc::clone(&gate);
+            move |fields| {
+                if fields["target"].ends_with(event) {
+                    let _ = on_blocked.send(thread::current().name().map(str::to_owned));
+                    drop(gate.lock());
+                }
+            }
+        });
+        let fake = FakeStore::with_runtime(TaskRuntime::Dedicated).unwrap();
+        let kept = block_on(fake.store().lock("kept").acquire()).unwrap();
+
+        thread::scope(|scope| {
+            // Move the guard here, so that a panic opens the gate and lets the threads end.
+            let _closed = closed;
+            scope.spawn(|| {
+                dispatcher::with_default(&blocking, || block_on(cause_all_events(&fake)))
+            });
+            let thread = blocked.recv_timeout(PATIENCE).expect(event);
+            assert_ne!(thread.as_deref(), Some("leaselock"), "{event}");
+
+            let mut watch = kept.watch();
+            scope.spawn(|| block_on(fake.advance(seconds(300))));
+            while watch.status().renewals < 20 {
+                assert!(block_on(watch.changed()).phase.is_held(), "{event}");
+            }
+        });
+        assert!(kept.is_held(), "{event}");
+    }
+}
