@@ -45,6 +45,16 @@ impl FakeStore {
         Call::new(async move { fake.lose_lease(&name).await.map_err(errors::from_library) })
     }
 
+    /// Gives a lock to the other process, and returns the id of a detached lease for it to resume.
+    #[napi(catch_unwind)]
+    pub fn take_over(&self, name: String) -> Call {
+        let fake = Rc::clone(&self.fake);
+        Call::new(async move {
+            let holder = fake.take_over_detached(&name).await.map_err(errors::from_library)?;
+            Ok(holder.to_string())
+        })
+    }
+
     /// Makes every request through `store` fail.
     #[napi(catch_unwind)]
     pub fn start_outage(&self) {

@@ -22,6 +22,8 @@ export interface FakeStoreOptions {
   skipWaits?: boolean | undefined;
 }
 
+const OTHER_OWNER = "another process";
+
 /**
  * Keeps each fake alive as long as its store. A test may hold only the store, and the clock would stop jumping if the
  * fake were garbage-collected.
@@ -67,7 +69,7 @@ export class FakeStore implements AsyncDisposable {
    * @throws {BusyError} The lock is already held.
    */
   async makeBusy(name: string): Promise<OwnedGuard> {
-    const lock = this.otherProcess.lock(name, { owner: "another process" });
+    const lock = this.otherProcess.lock(name, { owner: OTHER_OWNER });
     // A wait that was just aborted may still be undoing its write, so let it finish.
     await this.advance(0);
     return await lock.acquire({ timeoutMs: 0 });
@@ -87,6 +89,20 @@ export class FakeStore implements AsyncDisposable {
     checkName(name, "the name of loseLease()");
     await call(() => this.#native.loseLease(name));
     refreshAll();
+  }
+
+  /**
+   * Gives a plain lock, an election or a key from your code to `otherProcess`, until you release the returned guard.
+   *
+   * This combines `loseLease` and `makeBusy`, but your code can't acquire the lock in between.
+   *
+   * @throws {LeaselockError} With the code "NotHeld" if your code holds no such lock.
+   */
+  async takeOver(name: string): Promise<OwnedGuard> {
+    checkName(name, "the name of takeOver()");
+    const holder = await call(() => this.#native.takeOver(name));
+    refreshAll();
+    return await this.otherProcess.lock(name, { owner: OTHER_OWNER }).resume(holder);
   }
 
   /**

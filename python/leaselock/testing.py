@@ -27,6 +27,8 @@ from ._store import Store
 
 __all__ = ["FakeStore"]
 
+_OTHER_OWNER = "another process"
+
 
 class FakeStore:
     """An empty in-memory store, with controls for tests.
@@ -94,7 +96,7 @@ class FakeStore:
         """
         # If the code under test has just dropped a guard, let its background release finish first.
         self.advance(0)
-        guard = self.other_process.lock(name, owner="another process").acquire(timeout=0)
+        guard = self.other_process.lock(name, owner=_OTHER_OWNER).acquire(timeout=0)
         self._busy.append(guard)
         return guard
 
@@ -104,7 +106,8 @@ class FakeStore:
         `name` can also be the key of a `once` whose work is running.
 
         When this returns, the lock is free, `guard.is_held` is false, and
-        `guard.check()` raises `Lost` with the reason "broken".
+        `guard.check()` raises `Lost` with the reason "broken". To keep your
+        code from acquiring the lock again, use `take_over`.
 
         During an outage (`start_outage`), your code can't learn of the loss,
         just as in production. Its guard reports the lock as held until a
@@ -114,6 +117,21 @@ class FakeStore:
         fails the test.
         """
         wait(self._handle.lose_lease(name))
+
+    def take_over(self, name: str) -> Guard:
+        """Give the lock `name` from your code to a simulated other process.
+
+        This combines `lose_lease` and `make_busy`, but your code can't acquire
+        the lock in between. It works for `Store.lock` locks, elections and
+        `Store.once` keys. The lock stays busy until you release the returned
+        guard.
+
+        Raises `NotHeld` if your code doesn't hold the lock.
+        """
+        holder = wait(self._handle.take_over(name))
+        guard = self.other_process.lock(name, owner=_OTHER_OWNER).resume(holder)
+        self._busy.append(guard)
+        return guard
 
     def start_outage(self) -> None:
         """Make every request from `store` fail until you call `end_outage`.

@@ -39,9 +39,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::BoxFuture;
 use proto::lease::LeaseOp;
+use proto::machine::wrong_kind;
+use proto::record::Kind;
 use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::holder::HolderId;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle};
@@ -49,8 +52,10 @@ use tokio::task::{AbortHandle, JoinHandle};
 use crate::admin::break_lease::Break;
 use crate::driver::client::Client;
 use crate::lease::guard::{GuardCommand, LockGuard};
+use crate::lease::options::LockOptions;
 use crate::runtime::activity::Activity;
 use crate::runtime::clock::Clock;
+use crate::runtime::log_queue;
 use crate::runtime::tasks::{Spawn, TaskRuntime};
 use crate::runtime::variables::Variables;
 use crate::storage::backend::conditional_store::ConditionalStore;
@@ -58,6 +63,9 @@ use crate::storage::open::{self, OpenOptions};
 use crate::store::Store;
 use crate::testing::clock::FakeClock;
 use crate::testing::objects::Connection;
+
+/// The owner of the locks that the fake acquires for the other process.
+const OTHER_OWNER: &str = "another process";
 
 /// An in-memory store with controls for tests. See the [module documentation](self) for an example.
 ///
@@ -183,13 +191,14 @@ impl FakeStore {
     pub async fn make_busy(&self, name: &str) -> Result<LockGuard> {
         // Wait for the background release of any guard that the code under test has just dropped.
         self.world.activity.idle().await;
-        self.other_process().lock(name).owner("another process").try_acquire().await
+        self.other_process().lock(name).owner(OTHER_OWNER).try_acquire().await
     }
 
     /// Makes your code lose the lock `name`, or its running [`once`](Store::once) with that key.
     ///
     /// When this returns, the guard reports the loss as [`Broken`](crate::LossReason::Broken), and
-    /// the lock is free.
+    /// the lock is free. To keep your code from acquiring it again, use
+    /// [`take_over`](Self::take_over).
     ///
     /// During an outage, your code can't find out about the loss, just as in production. It keeps
     /// running until a renewal reaches the store or the lease expires.
@@ -204,28 +213,92 @@ impl FakeStore {
         self.boxed_break_leases(name).await
     }
 
+    /// Gives the lock `name` from your code to the [other process](Self::other_process), in one
+    /// step.
+    ///
+    /// This combines [`lose_lease`](Self::lose_lease) and [`make_busy`](Self::make_busy), but your
+    /// code can't acquire the lock in between. It works for plain locks, elections and keys. The
+    /// other process holds the lock until you release or drop the returned guard.
+    ///
+    /// # Errors
+    /// [`NotHeld`](ErrorKind::NotHeld) if your code holds no such lock, and
+    /// [`WrongKind`](ErrorKind::WrongKind) for a read-write lock or a semaphore.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the lease may be lost, and the lock free.
+    pub async fn take_over(&self, name: &str) -> Result<LockGuard> {
+        self.boxed_take_over(name, LockOptions::new()).await
+    }
+
+    /// Like [`take_over`](Self::take_over), but returns a detached lease for a language binding to
+    /// resume, because each has its own way to build a guard.
+    ///
+    /// # Errors
+    /// The same as `take_over`.
+    ///
+    /// # Cancel safety
+    /// The same as `take_over`.
+    #[doc(hidden)]
+    pub async fn take_over_detached(&self, name: &str) -> Result<HolderId> {
+        let options = LockOptions { is_internal: true, local_handoff: false, ..LockOptions::new() };
+        Ok(self.boxed_take_over(name, options).await?.detach().await?.holder)
+    }
+
+    fn boxed_take_over<'a>(
+        &'a self,
+        name: &'a str,
+        options: LockOptions,
+    ) -> BoxFuture<'a, Result<LockGuard>> {
+        Box::pin(async move {
+            let lock = self.other_process().lock(name).options(options).owner(OTHER_OWNER);
+            if let Some(kind @ (Kind::RwLock | Kind::Semaphore)) = lock.inspect().await?.kind {
+                return Err(wrong_kind(name, Kind::Lock, kind));
+            }
+
+            let paused = self.world.connection.pause().await;
+            let guard = loop {
+                self.break_leases(name).await?;
+                match lock.try_acquire().await {
+                    // Your code also has a waiter in the queue. The next break removes that.
+                    Err(error) if error.kind() == ErrorKind::Busy => {}
+                    acquired => break acquired?,
+                }
+            };
+            drop(paused);
+
+            self.notify_holders(name).await;
+            Ok(guard)
+        })
+    }
+
     fn boxed_break_leases<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
-        self.break_leases(name).boxed()
+        Box::pin(async move {
+            self.break_leases(name).await?;
+            self.notify_holders(name).await;
+            Ok(())
+        })
     }
 
     async fn break_leases(&self, name: &str) -> Result<()> {
-        let leases = self.store().client.leases_named(name);
-        if leases.is_empty() {
+        if self.store().client.leases_named(name).is_empty() {
             let message = format!("the code under test holds no lock or key named {name:?}");
             return Err(Error::new(ErrorKind::NotHeld, message));
         }
 
         let order = Break::force().now().by("the test");
         self.other_process().lock(name).break_lease(order).await?;
+        Ok(())
+    }
 
-        // Make each holder check the record now, rather than at its next renewal. Don't wait for
-        // the reply, which can take a long time during an outage.
-        for backend in leases {
+    /// Makes each holder check the record now, rather than at its next renewal.
+    async fn notify_holders(&self, name: &str) {
+        // Don't wait for the replies, which can take a long time during an outage.
+        for backend in self.store().client.leases_named(name) {
             let (reply_to, _reply) = oneshot::channel();
             backend.submit(GuardCommand::Op(LeaseOp::Confirm, reply_to), Spawn::Background);
         }
         self.world.activity.idle().await;
-        Ok(())
+        log_queue::flush();
     }
 
     /// Makes every request from your code's [`store`](Self::store) fail until you call
@@ -266,6 +339,7 @@ impl FakeStore {
         if let Err(error) = self.spawn_advance(time).await {
             panic!("the fake store cannot move its time: {error}");
         }
+        log_queue::flush();
     }
 
     /// Advances time in a task on the store's own runtime, to avoid a thread switch at every step.

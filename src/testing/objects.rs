@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use object_store::UpdateVersion;
 use object_store::path::Path;
+use tokio::sync::{RwLock, RwLockWriteGuard};
 
 use crate::runtime::clock::Clock;
 use crate::runtime::mutex::Mutex;
@@ -26,6 +27,8 @@ pub(super) struct Connection {
     bucket: Arc<Mutex<Bucket>>,
     clock: FakeClock,
     is_cut: Arc<AtomicBool>,
+    /// Each request passes this as a reader, so a writer holds all requests back.
+    gate: Arc<RwLock<()>>,
 }
 
 #[derive(Default)]
@@ -38,12 +41,12 @@ struct Bucket {
 impl Connection {
     /// Creates an empty bucket, and returns a connection to it.
     pub(super) fn new(clock: FakeClock) -> Self {
-        Self { bucket: Arc::default(), clock, is_cut: Arc::default() }
+        Self { bucket: Arc::default(), clock, is_cut: Arc::default(), gate: Arc::default() }
     }
 
     /// Returns a second connection to the same bucket, which stays up when this one is cut.
     pub(super) fn another(&self) -> Self {
-        Self { is_cut: Arc::default(), ..self.clone() }
+        Self { is_cut: Arc::default(), gate: Arc::default(), ..self.clone() }
     }
 
     pub(super) fn set_cut(&self, is_cut: bool) {
@@ -54,7 +57,13 @@ impl Connection {
         self.is_cut.load(Ordering::SeqCst)
     }
 
-    fn bucket(&self) -> Result<MutexGuard<'_, Bucket>, BoxError> {
+    /// Holds this connection's requests back until the returned guard is dropped.
+    pub(super) async fn pause(&self) -> RwLockWriteGuard<'_, ()> {
+        self.gate.write().await
+    }
+
+    async fn bucket(&self) -> Result<MutexGuard<'_, Bucket>, BoxError> {
+        let _passing = self.gate.read().await;
         if self.is_cut() {
             return Err("the test started an outage".into());
         }
@@ -64,7 +73,7 @@ impl Connection {
 
 impl ConditionalStore for Connection {
     async fn read(&self, key: &str) -> Result<Option<StoredObject>, BoxError> {
-        Ok(self.bucket()?.objects.get(key).cloned())
+        Ok(self.bucket().await?.objects.get(key).cloned())
     }
 
     async fn write(
@@ -74,7 +83,7 @@ impl ConditionalStore for Connection {
         body: Bytes,
         metadata: HashMap<String, String>,
     ) -> Result<Option<String>, BoxError> {
-        let mut bucket = self.bucket()?;
+        let mut bucket = self.bucket().await?;
         let current = bucket.objects.get(key).map(|object| object.version.as_str());
         if current != expected {
             return Ok(None);
@@ -89,12 +98,12 @@ impl ConditionalStore for Connection {
     }
 
     async fn delete(&self, key: &str) -> Result<(), BoxError> {
-        self.bucket()?.objects.remove(key);
+        self.bucket().await?.objects.remove(key);
         Ok(())
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<String>, BoxError> {
-        let bucket = self.bucket()?;
+        let bucket = self.bucket().await?;
         Ok(bucket.objects.keys().filter(|key| key.starts_with(prefix)).cloned().collect())
     }
 }
@@ -103,7 +112,7 @@ impl ConditionalStore for Connection {
 impl ConditionalDelete for Connection {
     async fn delete_if(&self, key: &Path, version: &UpdateVersion) -> object_store::Result<()> {
         let outage = |source| object_store::Error::Generic { store: "FakeStore", source };
-        let mut bucket = self.bucket().map_err(outage)?;
+        let mut bucket = self.bucket().await.map_err(outage)?;
 
         let current = bucket.objects.get(key.as_ref()).map(|object| &object.version);
         if current != version.e_tag.as_ref() {

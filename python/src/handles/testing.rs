@@ -45,6 +45,11 @@ impl FakeHandle {
         Call::none(self.fake.run(async move |fake| fake.lose_lease(&name).await))
     }
 
+    /// Returns the id of a detached lease, for the other process to resume.
+    fn take_over(&self, name: String) -> Call {
+        Call::json(self.fake.run(async move |fake| fake.take_over_detached(&name).await))
+    }
+
     fn advance(&self, seconds: Seconds) -> Call {
         Call::none(self.fake.run(async move |fake| fake.advance(seconds.into()).map(Ok).await))
     }
