@@ -303,8 +303,16 @@ async fn pause(time: Duration) {
     }
 }
 
-/// Reads the record, and describes its holder in one line.
+/// Says in one line what we're waiting for, which is usually the record's holder.
 async fn summary(request: &AcquireRequest) -> String {
+    // The record says nothing about an early call: it's still in the previous period.
+    if let AcquireRequest::Once(once) = request
+        && let Some((period, left)) = once.awaited_period()
+    {
+        let (name, time, left) = (names(request), period.start_text(), format::duration(left));
+        return format!("the scheduled time of {name} is {time}, in {left}");
+    }
+
     match clock::timeout(SUMMARY_TIMEOUT, request.summary()).await {
         Some(Ok(text)) => text,
         // This read is only for display, so an error must not end the wait. Show it, though: the
