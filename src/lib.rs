@@ -138,7 +138,8 @@
 //! - `schedule` adds work that runs once per period, with cron expressions and time zones.
 //!
 //! The library always emits `tracing` events and `metrics` counters, whose names begin with
-//! `leaselock`.
+//! `leaselock`. The targets under `leaselock::events` report when a lock is waited for, acquired,
+//! released or lost, inside the caller's span.
 //!
 //! TLS uses rustls with the process's installed crypto provider, or with aws-lc-rs if none is
 //! installed.

@@ -28,7 +28,8 @@ pub(super) enum Caller {
     Acquire(oneshot::Sender<Result<AcquireOutcome>>),
     /// A guard that submitted an operation other than a release.
     LeaseOp(oneshot::Sender<Result<()>>),
-    Release(ReleaseReply),
+    /// Also has the lease, if a listener needs to know how it ended.
+    Release(ReleaseReply, Option<Arc<LeaseState>>),
     Update(Decide, oneshot::Sender<Result<Updated>>),
 }
 
@@ -83,7 +84,7 @@ impl Attachments {
         self.callers.values().any(|caller| match caller {
             Caller::Acquire(_) => true,
             Caller::LeaseOp(reply_to) => !reply_to.is_closed(),
-            Caller::Release(reply_to) => reply_to.as_ref().is_some_and(|it| !it.is_closed()),
+            Caller::Release(reply_to, _) => reply_to.as_ref().is_some_and(|it| !it.is_closed()),
             Caller::Update(..) => false,
         })
     }
@@ -200,7 +201,7 @@ mod tests {
     #[test]
     fn release_is_no_acquisition_that_a_shutdown_would_cancel() {
         let mut attachments = Attachments::default();
-        attachments.add_caller(OpId::default(), Caller::Release(None));
+        attachments.add_caller(OpId::default(), Caller::Release(None, None));
 
         assert!(attachments.acquisitions().is_empty());
     }

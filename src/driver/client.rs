@@ -24,13 +24,15 @@ use crate::driver::list::Selection;
 use crate::driver::outcome::AcquireOutcome;
 use crate::driver::record::{Driver, RecordHandle, RecordUse};
 use crate::driver::services::Services;
-use crate::driver::{execute, list, telemetry};
+use crate::driver::{execute, list, telemetry, waiting};
 use crate::inspect::{ListedName, LockInfo};
+use crate::lease::events::Call;
 use crate::lease::guard::{LeaseBackend, LockGuard};
 use crate::lease::holding::{HeldLock, Holding, Nesting, waits_for_itself};
 use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
 use crate::runtime::clock::{BootTime, ClockReading, WallTime, timeout};
+use crate::runtime::log_queue;
 use crate::runtime::tasks::Tasks;
 use crate::runtime::variables::Variables;
 use crate::storage::OnOutage;
@@ -288,7 +290,9 @@ impl Client {
                 let _ = reply_to.send(self.release_and_flush(caller).await);
             });
             // There's no report if the runtime dropped the task.
-            report.await.unwrap_or_default()
+            let report = report.await.unwrap_or_default();
+            log_queue::flush();
+            report
         })
     }
 
@@ -361,6 +365,43 @@ impl LockTarget {
     /// towards its timeout.
     pub(crate) fn wait_without_check(&self, wait: Wait, called: BootTime) -> Wait {
         wait.extended_by(self.client.store.check_time_since(called))
+    }
+
+    /// Begins a call for this lock. Returns `None` if its events aren't reported.
+    pub(crate) fn begin_call(&self, options: &LockOptions) -> Option<Call> {
+        if options.is_internal { None } else { Call::begin(&*self.client.store.clock) }
+    }
+
+    /// Wraps `acquisition`, so that `call` reports if it has to wait for this lock.
+    pub(crate) fn reporting_wait<'a, T: Send + 'a>(
+        &self,
+        call: Option<&'a Call>,
+        wait: Wait,
+        acquisition: BoxFuture<'a, T>,
+    ) -> BoxFuture<'a, T> {
+        if let Some(call) = call
+            && call.wants_waiting()
+            && wait != Wait::Try
+            && let Ok(record) = self.record()
+        {
+            return waiting::report_during(record, call, acquisition).boxed();
+        }
+        acquisition
+    }
+
+    /// Like [`guard`](Self::guard), for a guard that goes straight to the caller, with its events.
+    pub(crate) fn guard_for_caller<'a>(
+        &'a self,
+        options: &'a LockOptions,
+        wait: Wait,
+    ) -> BoxFuture<'a, Result<LockGuard>> {
+        let acquisition = self.guard(options, wait);
+        let Some(call) = self.begin_call(options) else { return acquisition };
+        Box::pin(async move {
+            let guard = self.reporting_wait(Some(&call), wait, acquisition).await?;
+            guard.state.report_acquired(&call);
+            Ok(guard)
+        })
     }
 
     /// Like [`acquire`](Self::acquire), but treats a busy lock as an error. Only for primitives

@@ -96,7 +96,7 @@ async fn run(record: &RecordHandle, mut action: Action) {
         // Create the span inside the block, so that a panic in the user's subscriber is caught too.
         let performed = async {
             perform(record, &action)
-                .instrument(tracing::info_span!("record", lock = %record.name()))
+                .instrument(tracing::debug_span!("record", name = %record.name()))
                 .await
         };
         let response = match AssertUnwindSafe(performed).catch_unwind().await {

@@ -17,6 +17,7 @@
 //! - [`execute`] sends the requests for the machine's actions.
 //! - [`tickets`], [`dead_if`], [`contention`], [`ticket_probe`] and [`acquire`] implement
 //!   operations that take several requests.
+//! - [`waiting`] reports an acquisition that has to wait.
 //! - [`record`] is the core, which drives the machines. It calls `execute` only through a callback
 //!   supplied by `client`.
 //! - [`environment`] and [`attachments`] connect a machine to its callers, guards and tickets.
@@ -45,6 +46,7 @@ pub(crate) mod ticket_probe;
 pub(crate) mod tickets;
 mod timer;
 pub(crate) mod update;
+mod waiting;
 
 pub(crate) use crate::driver::acquire::waiting_methods;
 pub(crate) use crate::driver::client::LockTarget;

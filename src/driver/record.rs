@@ -46,9 +46,11 @@ use crate::driver::slot_cache::{Evictable, EvictionCost, SlotCache, SlotId};
 use crate::driver::telemetry;
 use crate::driver::timer::{NewTask, Timed, Timer};
 use crate::driver::update::{MAX_ATTEMPTS, Updated};
+use crate::lease::events::End;
 use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard};
 use crate::lease::state::{LeaseState, Occupancy};
 use crate::runtime::clock::{BootTime, ClockReading, WallTime};
+use crate::runtime::log_queue::log_later;
 use crate::runtime::mutex::Mutex;
 use crate::runtime::tasks::Spawn;
 use crate::storage::key;
@@ -374,6 +376,11 @@ impl RecordHandle {
                 !machine.unused_tickets().any(|id| unused.contains(&id))
             }),
         )
+    }
+
+    /// Waits until this process's acquisitions have to wait for the lock.
+    pub(super) async fn blocked(&self) {
+        self.wait_until(RecordMachine::is_blocked).await;
     }
 
     async fn wait_until(&self, is_over: impl Fn(&RecordMachine) -> bool + Send + 'static) {
@@ -793,7 +800,10 @@ impl LockedRecord<'_> {
             }
             // The machine stopped tracking the guard after a release, hand-off, loss or detach.
             // Unregister it, or it would leak.
-            Event::Ended(guard) => self.attachments.remove_guard(*guard),
+            Event::Ended(guard) => {
+                self.pass_on_loss_of_ticket(*guard);
+                self.attachments.remove_guard(*guard);
+            }
             // Each new snapshot reports since when the lock has had a waiter, so that a holder can
             // tell when to make way.
             Event::WaitersSeen(since) => {
@@ -815,10 +825,22 @@ impl LockedRecord<'_> {
             // Acquisitions keep retrying, so without this warning their callers would see no sign
             // of the outage. The machine reports each outage once.
             Event::Outage(error) => {
-                tracing::warn!(error = %error.message(), "the store is not responding: retrying");
+                log_later!(WARN, error = error.message(), "the store is not responding: retrying");
             }
             // Handled in `deliver_events`.
             Event::Reply(..) => {}
+        }
+    }
+
+    /// If `guard` is a ticket's and was lost, ends the leases under it. They have no timers, so
+    /// their losses would otherwise be reported only when the program checks them.
+    fn pass_on_loss_of_ticket(&mut self, guard: OpId) {
+        if let Some(state) = self.attachments.guard(guard)
+            && state.loss().is_some()
+            && key::kind_of(self.record.key()) == Kind::Ticket
+        {
+            let (ticket, services) = (Arc::clone(state), Arc::clone(self.record.services()));
+            self.defer(move || services.guards.refresh_under(&ticket));
         }
     }
 
@@ -872,10 +894,12 @@ impl LockedRecord<'_> {
             (Caller::LeaseOp(reply_to), reply) => self.defer_reply(reply_to, reply.map(|_| ())),
 
             // A release may have no caller, so unlike other operations, its failures are logged.
-            (Caller::Release(reply_to), Ok(Reply::Released(outcome))) => {
-                self.finish_release(reply_to, Ok(outcome));
+            (Caller::Release(reply_to, lease), Ok(Reply::Released(outcome))) => {
+                self.finish_release(reply_to, lease, Ok(outcome));
             }
-            (Caller::Release(reply_to), Err(error)) => self.finish_release(reply_to, Err(error)),
+            (Caller::Release(reply_to, lease), Err(error)) => {
+                self.finish_release(reply_to, lease, Err(error));
+            }
 
             (Caller::Update(_, reply_to), Ok(Reply::Updated { snapshot, sent })) => {
                 self.defer_reply(reply_to, Ok(Updated { snapshot: *snapshot, sent }));
@@ -890,7 +914,16 @@ impl LockedRecord<'_> {
 
     /// Logs a release that failed or wasn't confirmed, and replies to the caller, if any. A dropped
     /// guard's release has no caller, so the log is the only sign of its failure.
-    fn finish_release(&mut self, reply_to: ReleaseReply, outcome: Result<ReleaseOutcome>) {
+    fn finish_release(
+        &mut self,
+        reply_to: ReleaseReply,
+        lease: Option<Arc<LeaseState>>,
+        outcome: Result<ReleaseOutcome>,
+    ) {
+        if let Some(lease) = lease {
+            lease.report_end(End::of_release(outcome.as_ref().err()));
+        }
+
         let name = self.record.name();
         let outcome = match outcome {
             // Only a loss is returned as an error. In every other case the lock protected the work
@@ -952,7 +985,7 @@ impl LockedRecord<'_> {
         self.attachments.add_guard(op, Arc::clone(&state));
 
         // An uncaught panic here would leave the machine renewing a lease that has no guard.
-        catch_panic(|| telemetry::report_acquired(record.name(), &request, entry, token, self.now));
+        catch_panic(|| telemetry::report_grant(&request, entry, self.now));
         if let Some(current) = self.machine.snapshot().record() {
             catch_panic(|| telemetry::report_if_resized(record.name(), &request, current));
         }
@@ -1008,7 +1041,9 @@ impl LeaseBackend for RecordBackend {
                 }
                 GuardCommand::Release(kind, reply_to) => {
                     self.has_released.store(true, Ordering::Relaxed);
-                    (locked.machine.release(self.guard, kind), Caller::Release(reply_to))
+                    let lease = locked.attachments.guard(self.guard);
+                    let lease = lease.filter(|lease| lease.is_reported()).cloned();
+                    (locked.machine.release(self.guard, kind), Caller::Release(reply_to, lease))
                 }
             };
 

@@ -18,6 +18,7 @@ use proto::types::holder::HolderId;
 use crate::driver::record::RecordHandle;
 use crate::driver::store_time::fetch_store_time;
 use crate::runtime::clock::{BootTime, ClockReading};
+use crate::runtime::log_queue::log_later;
 
 /// Checks whether another owner's ticket is alive, and ends it if it has expired.
 pub(crate) struct TicketProbe<'a> {
@@ -121,7 +122,12 @@ impl TicketProbe<'_> {
             let Some(expired) = snapshot.record() else { continue };
             let ended = ticket::end(expired, now.wall);
             if record.replace(&snapshot, ended, update).await? {
-                tracing::info!(lock = %self.lock, ticket = %record.name(), "ended an expired ticket");
+                log_later!(
+                    INFO,
+                    lock = self.lock,
+                    ticket = record.name(),
+                    "ended an expired ticket"
+                );
                 // Don't delete the ticket yet, because an entry under a missing ticket counts as
                 // cleanly released. Whoever writes the lock's record deletes the ticket once the
                 // history shows the crash.
@@ -180,7 +186,13 @@ impl TicketProbe<'_> {
 
         // Warn only on the first read of this version, not on every poll.
         if snapshot.first_seen() == snapshot.last_seen() {
-            tracing::warn!(lock = %self.lock, %key, %error, "a ticket's record is corrupt");
+            log_later!(
+                WARN,
+                lock = self.lock,
+                key = key,
+                error = error,
+                "a ticket's record is corrupt"
+            );
         }
 
         // The placeholder's entry counts as unchanged since we first saw the corrupt object. Only

@@ -28,6 +28,7 @@ use crate::driver::record::RecordHandle;
 use crate::driver::ticket_leases::TicketHandle;
 use crate::driver::ticket_probe::{Freshness, TicketProbe};
 use crate::lease::options::LockOptions;
+use crate::runtime::log_queue::log_later;
 use crate::runtime::tasks::Spawn;
 use crate::storage::key;
 
@@ -184,7 +185,11 @@ pub(super) async fn close(lock: &RecordHandle, ticket: &Ticket, deletes: bool) -
 
         let retry_at = store.clock.now().boot.plus(backoff.next_delay());
         if error.kind() != ErrorKind::Unavailable || retry_at >= deadline {
-            tracing::warn!(%error, "a ticket was not deleted, and delays waiters until it expires");
+            log_later!(
+                WARN,
+                error = error,
+                "a ticket was not deleted, and delays waiters until it expires"
+            );
             return false;
         }
         store.clock.sleep_until(retry_at).await;

@@ -38,6 +38,7 @@ pub(crate) use crate::lease::state::lost_or_ended;
 use crate::lease::state::{BeginRelease, LeaseState, LeaseWatch, not_held_error};
 #[cfg(feature = "schedule")]
 use crate::runtime::clock::WallTime;
+use crate::runtime::log_queue;
 use crate::runtime::tasks::Spawn;
 #[cfg(feature = "schedule")]
 use crate::schedule::Period;
@@ -923,6 +924,7 @@ impl LockGuard {
         async move {
             // There's no reply if we submitted nothing, or the backend dropped the command.
             let reply = reply.await.ok();
+            log_queue::flush();
             match (loss, reply) {
                 (None, Some(outcome)) => outcome,
                 // The backend dropped the command, so we cannot tell whether the lock is free.

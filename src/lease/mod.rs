@@ -14,8 +14,10 @@
 //! - [`primitive`]: which options each primitive supports.
 //! - [`setters`]: the methods that set the options.
 //! - [`holding`]: which leases the currently running code holds.
+//! - [`events`]: what listeners are told about a lock.
 
 mod backend;
+pub(crate) mod events;
 pub(crate) mod guard;
 pub(crate) mod holding;
 pub(crate) mod options;

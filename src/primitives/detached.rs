@@ -24,10 +24,12 @@ use proto::types::token::FencingToken;
 use serde::Serialize;
 
 use crate::driver::LockTarget;
+use crate::lease::events::End;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
 use crate::lease::state::BeginRelease;
+use crate::runtime::log_queue;
 
 /// A lease that isn't tied to a process. Any process can [resume](crate::Lock::resume) or
 /// [release](crate::Lock::release_detached) it.
@@ -118,6 +120,8 @@ impl LockGuard {
             BeginRelease::AlreadyReleased => return Err(shut_down()),
             BeginRelease::Lost(reason) => return Err(lost(&reason)),
         }
+        self.state.report_end(End::Detached);
+        log_queue::flush();
 
         Ok(DetachedLease {
             name: self.name().to_owned(),
@@ -140,6 +144,7 @@ pub(super) async fn resume(
     target.primitive.ensure_supports(options)?;
     options.check()?;
     let client = &target.client;
+    let call = target.begin_call(options);
 
     // The driver keeps running an update even after its future is dropped. `caller` is dropped with
     // this future, so the update can use it to detect cancellation.
@@ -194,7 +199,11 @@ pub(super) async fn resume(
         let message = "the store confirmed the renewal too late: the lease had expired again";
         return Err(Error::new(ErrorKind::Unavailable, message));
     }
-    target.resume(config, entry, sent).await
+    let guard = target.resume(config, entry, sent).await?;
+    if let Some(call) = &call {
+        guard.state.report_acquired(call);
+    }
+    Ok(guard)
 }
 
 /// Removes the detached entry `holder`. See
@@ -226,7 +235,7 @@ pub(super) async fn release(
     if let reason @ EntryLost::Broken { .. } = why_entry_is_lost(&record, holder) {
         return Err(entry_lost_error(reason));
     }
-    tracing::info!(lock = %target.name, %holder, "released");
+    tracing::info!(lock = %target.name, %holder, "ended a detached lease");
     Ok(())
 }
 

@@ -31,11 +31,13 @@ use proto::types::token::FencingToken;
 
 use crate::driver::{LockTarget, waiting_methods};
 use crate::fencing::{Fence, Objects};
+use crate::lease::events::Call;
 use crate::lease::guard::{LockGuard, after_release, observe};
 use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
 use crate::lease::setters::option_methods;
 use crate::lease::state::LeaseWatch;
+use crate::primitives::methods::timeout_method;
 use crate::runtime::clock::{BootTime, Clock, timeout};
 use crate::storage::key;
 
@@ -76,6 +78,7 @@ pub struct MultiLock {
     /// Kept sorted to prevent deadlocks.
     names: BTreeSet<String>,
     options: LockOptions,
+    timeout: Option<Duration>,
 }
 
 impl fmt::Debug for MultiLock {
@@ -90,7 +93,7 @@ impl fmt::Debug for MultiLock {
 impl MultiLock {
     pub(crate) fn new(target: LockTarget, names: BTreeSet<String>) -> Self {
         let target = LockTarget { primitive: Primitive::MultiLock, ..target };
-        Self { target, names, options: LockOptions::default() }
+        Self { target, names, options: LockOptions::default(), timeout: None }
     }
 
     /// Returns the lock names in sorted order.
@@ -99,6 +102,7 @@ impl MultiLock {
     }
 
     option_methods!(r#"let accounts = store.lock_all(["accounts/4", "accounts/17"])"#);
+    timeout_method!(r#"let accounts = store.lock_all(["accounts/4", "accounts/17"])"#);
 
     waiting_methods! {
         /// Acquires all the locks, waiting for any that someone else holds.
@@ -145,10 +149,16 @@ impl MultiLock {
             let config = self.check()?;
             let allowance = config.request_allowance();
             let called = self.clock().now().boot;
+            let call = self.target.begin_call(&self.options);
             loop {
                 let mut held = Unused::default();
-                match self.attempt(wait, called, allowance, &mut held).await {
+                match self.attempt(wait, called, allowance, call.as_ref(), &mut held).await {
                     Ok(Attempt::AllHeld) => {
+                        if let Some(call) = &call {
+                            for guard in held.guards.values() {
+                                guard.state.report_acquired(call);
+                            }
+                        }
                         return Ok(MultiLockGuard { guards: held.into_guards() });
                     }
                     Ok(Attempt::OneLost) => self.abandon(held, allowance).await,
@@ -181,6 +191,7 @@ impl MultiLock {
         wait: Wait,
         called: BootTime,
         allowance: Duration,
+        call: Option<&Call>,
         held: &mut Unused,
     ) -> Result<Attempt> {
         // Disable hand-offs from other tasks, so that each lock gets its own entry and lease.
@@ -204,7 +215,10 @@ impl MultiLock {
             let began = self.clock().now().boot;
             let own_wait = if may_wait || wait == Wait::Try { wait } else { Wait::Until(began) };
             let acquisitions = acquire_each(&targets, window.clone(), &options, own_wait, held);
-            let acquisitions = Box::pin(acquisitions);
+            let mut acquisitions = acquisitions.boxed();
+            if may_wait {
+                acquisitions = targets[start].reporting_wait(call, wait, acquisitions);
+            }
             // Stop as soon as a lock is lost. This attempt can no longer succeed, so waiting any
             // longer would needlessly block other callers.
             let mut failures = tokio::select! {

@@ -134,7 +134,9 @@ impl Output {
         // - The TTL is short so that we can take over from a dead writer within `TIME_LIMIT`.
         // - There's no queue, so waiters need no more permissions than the job does.
         // - There are no hand-offs, because after one we might not have seen the latest payload.
-        let lock = self.store.lock(format!("{}{SUFFIX}", self.name));
+        let mut options = leaselock::LockOptions::new();
+        options.is_internal = true;
+        let lock = self.store.lock(format!("{}{SUFFIX}", self.name)).options(options);
         lock.ttl(Self::TIME_LIMIT / 2).queue(false).local_handoff(false)
     }
 

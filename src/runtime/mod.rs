@@ -8,6 +8,7 @@
 
 pub(crate) mod activity;
 pub mod clock;
+pub(crate) mod log_queue;
 pub(crate) mod mutex;
 pub(crate) mod process_local;
 pub(crate) mod rng;

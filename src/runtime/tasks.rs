@@ -152,6 +152,9 @@ pub(crate) fn with_timers<T>(make_timer: impl FnOnce() -> T) -> T {
     make_timer()
 }
 
+/// The name of the dedicated runtime's threads.
+pub(super) const THREAD_NAME: &str = "leaselock";
+
 /// Maximum number of blocking threads, which perform DNS lookups for stores.
 const MAX_BLOCKING_THREADS: usize = 32;
 
@@ -169,7 +172,7 @@ fn start_dedicated_runtime() -> Result<Runtime, String> {
             .worker_threads(1)
             .max_blocking_threads(MAX_BLOCKING_THREADS)
             .thread_keep_alive(THREAD_KEEP_ALIVE)
-            .thread_name("leaselock")
+            .thread_name(THREAD_NAME)
             .enable_all()
             .build()
     });

@@ -52,6 +52,7 @@ use proto::types::error::Error;
 use proto::types::holder::HolderId;
 use proto::types::token::FencingToken;
 
+use crate::lease::events::{Call, End, Hold};
 use crate::lease::state::breaks::{Breaks, BrokenEntry};
 use crate::lease::state::deadline::Deadline;
 use crate::lease::state::hold_time::HoldTime;
@@ -65,6 +66,7 @@ use crate::lease::state::status::LeaseStatus;
 use crate::lease::state::watched::Watched;
 use crate::lease::state::work_outcome::WorkOutcome;
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, WallTime};
+use crate::runtime::log_queue::log_later;
 use crate::runtime::mutex::Mutex;
 use crate::storage::RecordStore;
 
@@ -128,6 +130,8 @@ struct LeaseInner {
     breaks: Breaks,
     /// When another process began waiting for the lock, according to the latest record.
     wanted_since: Option<WallTime>,
+    /// Set from when a listener is told of the acquisition until it's told of the end.
+    reported: Option<Box<Hold>>,
 }
 
 impl LeaseInner {
@@ -146,6 +150,13 @@ impl LeaseInner {
     /// tells the work to stop.
     fn phase_for_work(&self) -> &LeasePhase {
         if self.is_told_to_stop { &LeasePhase::Released } else { &self.phase }
+    }
+
+    /// Tells the listener, if there is one, that the lease has ended as its phase says.
+    fn report_phase(&mut self, now: ClockReading) {
+        let Some(mut hold) = self.reported.take() else { return };
+        hold.set_duration(self.hold_time.held_for(now));
+        hold.report(self.phase.loss().cloned().map_or(End::Released, End::Lost));
     }
 
     /// Returns to `Held` from `AtRisk` or `Overdue` after a renewal.
@@ -189,6 +200,7 @@ impl LeaseState {
             is_ticket: false,
             breaks: Breaks::default(),
             wanted_since: None,
+            reported: None,
         };
         Self {
             name: name.into(),
@@ -440,15 +452,8 @@ impl LeaseState {
                 Tally::TooFew(phase) => {
                     // Copy the deciding member's phase instead of calling `lose`: the phase may be
                     // `Released`, and a lost member has already counted its loss in the metrics.
-                    //
-                    // Set the phase before logging. If the user's subscriber panicked first, the
-                    // lease would stay live with too few members (hazard H31).
                     inner.phase = phase;
-                    tracing::warn!(
-                        lock = %self.name,
-                        phase = ?inner.phase,
-                        "too few members of the lease are still held"
-                    );
+                    inner.report_phase(now);
                     return true;
                 }
             }
@@ -529,7 +534,11 @@ impl LeaseState {
             (None, true) => {
                 inner.phase = LeasePhase::Overdue;
                 inner.overdue = Some(Box::new(Overdue::new(now)));
-                tracing::warn!(lock = %self.name, "the lease is overdue: it waits for a late renewal");
+                log_later!(
+                    WARN,
+                    record = self.name,
+                    "the lease is overdue: it waits for a late renewal"
+                );
                 true
             }
             (Some(overdue), true) => {
@@ -604,7 +613,11 @@ impl LeaseState {
 
         inner.phase = phase;
         if is_at_risk {
-            tracing::warn!(lock = %self.name, "the lease is at risk: no renewal was acknowledged");
+            log_later!(
+                WARN,
+                record = self.name,
+                "the lease is at risk: no renewal was acknowledged"
+            );
             metrics::counter!("leaselock_at_risk_total").increment(1);
         }
         true
@@ -983,6 +996,9 @@ impl LeaseState {
         }
 
         inner.phase = LeasePhase::Released;
+        if let Some(hold) = &mut inner.reported {
+            hold.set_duration(inner.hold_time.held_for(now));
+        }
         metrics::histogram!("leaselock_hold_seconds").record(inner.hold_time.held_for(now));
         true
     }
@@ -1004,7 +1020,10 @@ impl LeaseState {
         // panics (hazard H31).
         inner.phase = LeasePhase::Lost(reason.clone());
 
-        tracing::warn!(lock = %self.name, token = %self.token, %reason, "the lease is lost");
+        if inner.reported.is_none() {
+            log_later!(DEBUG, record = self.name, cause = reason, "an internal lease has ended");
+        }
+        inner.report_phase(now);
         metrics::counter!("leaselock_lost_total", "reason" => reason.as_str()).increment(1);
         metrics::histogram!("leaselock_hold_seconds").record(inner.hold_time.held_for(now));
     }
@@ -1022,6 +1041,36 @@ impl LeaseState {
             change(inner, now);
             true
         });
+    }
+}
+
+// Reporting to a listener. See [`events`](crate::lease::events).
+impl LeaseState {
+    /// Reports that `call` is about to return this lease's guard.
+    pub(crate) fn report_acquired(&self, call: &Call) {
+        let hold = call.report_acquired(&self.name, self.token, self.clock.now());
+
+        let now = self.clock.now();
+        let mut inner = self.inner.lock();
+        inner.reported = Some(Box::new(hold));
+        if !inner.phase.is_live() {
+            inner.report_phase(now);
+        }
+    }
+
+    /// Whether a listener has yet to be told how this lease ended.
+    pub(crate) fn is_reported(&self) -> bool {
+        self.inner.lock().reported.is_some()
+    }
+
+    /// Reports what followed [`begin_release`](Self::begin_release). This is a separate step,
+    /// because the release's write may be the first to find that the lease was lost.
+    ///
+    /// If it's never called, the lease is reported as released when this state is dropped.
+    pub(crate) fn report_end(&self, end: End) {
+        if let Some(hold) = self.inner.lock().reported.take() {
+            hold.report(end);
+        }
     }
 }
 
@@ -1148,10 +1197,6 @@ impl LeaseState {
 
 #[cfg(test)]
 mod tests {
-    use std::panic::{AssertUnwindSafe, catch_unwind};
-
-    use tracing::span;
-
     use super::*;
     use crate::lease::options::LockOptions;
     use crate::lease::state::testing::{ManualClock, at, clocks, id, seconds};
@@ -1204,42 +1249,6 @@ mod tests {
         assert!(!lease.extend(at(120)));
 
         assert!(!lease.is_held());
-    }
-
-    /// A user's subscriber that panics on the "too few members" event.
-    struct PanicsAtTooFew;
-
-    impl tracing::Subscriber for PanicsAtTooFew {
-        fn enabled(&self, _: &tracing::Metadata<'_>) -> bool {
-            true
-        }
-        fn event(&self, event: &tracing::Event<'_>) {
-            assert!(event.metadata().fields().field("phase").is_none(), "on purpose, in a test");
-        }
-        fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
-            span::Id::from_u64(1)
-        }
-        fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
-        fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
-        fn enter(&self, _: &span::Id) {}
-        fn exit(&self, _: &span::Id) {}
-    }
-
-    #[test]
-    fn composite_lease_ends_with_its_members_even_if_the_subscriber_panics() {
-        let clock = ManualClock::new(at(100));
-        let member = Arc::new(clock.lease(id(1), at(100)));
-        let composite = clock.lease(id(2), at(100)).with_members(1, vec![Arc::clone(&member)]);
-        member.end(LossReason::RecordDeleted);
-
-        // Register a second subscriber. With only one, `tracing` lets the first thread to reach an
-        // event decide for all threads whether it is enabled, and that thread could be another
-        // test's.
-        let _second = tracing::Dispatch::new(PanicsAtTooFew);
-        let refresh = || tracing::subscriber::with_default(PanicsAtTooFew, || composite.refresh());
-        assert!(catch_unwind(AssertUnwindSafe(refresh)).is_err());
-
-        assert!(!composite.is_held());
     }
 
     #[test]

@@ -48,7 +48,7 @@ use crate::primitives::once::attempts::AttemptLimits;
 pub use crate::primitives::once::bytes::Bytes;
 pub use crate::primitives::once::key_check::check_key;
 #[cfg(feature = "schedule")]
-use crate::primitives::once::periods::{Entered, PeriodCall, WARNINGS};
+use crate::primitives::once::periods::{EarlyCall, Entered, PeriodCall, WARNINGS};
 pub use crate::primitives::once::run::Run;
 use crate::primitives::once::run::RunSettings;
 use crate::primitives::once::success::DEFAULT_RECORD_TIMEOUT;
@@ -56,7 +56,7 @@ pub use crate::primitives::once::success::Recording;
 pub(crate) use crate::primitives::once::success::UnrecordedSuccesses;
 use crate::runtime::clock::WallTime;
 #[cfg(feature = "schedule")]
-use crate::schedule::Schedule;
+use crate::schedule::{Period, Schedule};
 
 /// The folder for *markers*. The marker `=jobs/KEY` indicates that `KEY` is a scheduled job.
 ///
@@ -114,6 +114,8 @@ pub struct Once {
     schedule: Option<Arc<Schedule>>,
     #[cfg(feature = "schedule")]
     is_listed: bool,
+    #[cfg(feature = "schedule")]
+    early_call: EarlyCall,
     options: LockOptions,
     unrecorded: Arc<UnrecordedSuccesses>,
 }
@@ -201,6 +203,8 @@ impl Once {
             schedule: None,
             #[cfg(feature = "schedule")]
             is_listed: true,
+            #[cfg(feature = "schedule")]
+            early_call: EarlyCall::default(),
             options: LockOptions::default(),
             unrecorded,
         }
@@ -766,6 +770,14 @@ impl Once {
         self.target.client.try_inspect(Kind::Once, self.key()).await
     }
 
+    /// If a call through this handle has arrived early and is waiting for its scheduled time,
+    /// returns that call's period and the time left.
+    #[cfg(feature = "schedule")]
+    #[doc(hidden)]
+    pub fn awaited_period(&self) -> Option<(Period, Duration)> {
+        self.early_call.awaited_period(self.target.client.store.clock.now().boot)
+    }
+
     flush_method!(r#"let once = store.once("payments/42");"#, "once.start()", "once");
 
     /// Stops a hung run, just as [`Lock::break_lease`](crate::Lock::break_lease) stops a holder.
@@ -824,7 +836,16 @@ impl Once {
             // which calls for other keys could otherwise evict in between. An invalid key is
             // reported by `contend`.
             let _record = self.target.record();
-            self.contend(wait).await
+            let Some(call) = self.target.begin_call(&self.options) else {
+                return self.contend(wait).await;
+            };
+
+            let contending = Box::pin(self.contend(wait));
+            let start = self.target.reporting_wait(Some(&call), wait, contending).await?;
+            if let Start::Run(run) = &start {
+                run.guard().state.report_acquired(&call);
+            }
+            Ok(start)
         })
     }
 
@@ -891,7 +912,9 @@ impl Once {
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
 
-        let mut call = PeriodCall::begin(&self.target, &self.options, schedule, wait).await?;
+        let mut call =
+            PeriodCall::begin(&self.target, &self.options, schedule, wait, &self.early_call)
+                .await?;
         let mut needs_marker = self.is_listed;
         loop {
             // Don't advance the period while this process still has a success to record for it.

@@ -31,6 +31,7 @@ use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::primitives::once::attempts::{read_record, retrying};
 use crate::runtime::clock::{BootTime, ClockReading, WallTime};
+use crate::runtime::mutex::Mutex;
 use crate::schedule::{Period, Schedule};
 
 /// The log target for warnings about problems that the user wouldn't otherwise notice. The CLI
@@ -81,6 +82,21 @@ pub(super) struct PeriodCall<'a> {
     has_warned_of_zone_rules: bool,
 }
 
+/// The period of a handle's latest early call, and when it starts by our monotonic clock. The CLI
+/// uses this to say what it's waiting for.
+#[derive(Clone, Default)]
+pub(super) struct EarlyCall {
+    latest: Arc<Mutex<Option<(Period, BootTime)>>>,
+}
+
+impl EarlyCall {
+    /// Returns the period and the time until its start, unless it has started.
+    pub(super) fn awaited_period(&self, now: BootTime) -> Option<(Period, Duration)> {
+        let (period, start) = self.latest.lock().clone()?;
+        (now < start).then(|| (period, start.since(now)))
+    }
+}
+
 /// The result of [`PeriodCall::enter`].
 pub(super) enum Entered {
     /// The record is in the call's period, which has no success yet.
@@ -99,6 +115,7 @@ impl<'a> PeriodCall<'a> {
         options: &'a LockOptions,
         schedule: &'a Schedule,
         wait: Wait,
+        early_call: &EarlyCall,
     ) -> Result<Self> {
         let began = target.client.store.clock.now();
         let snapshot = read_record(target, options, wait).await?;
@@ -130,6 +147,9 @@ impl<'a> PeriodCall<'a> {
         // the period would have no run.
         let early_by = call.own.span.start.since(began_at);
         if !early_by.is_zero() {
+            let time = call.period.start_text();
+            tracing::info!(key = %target.name, %time, "waiting for the scheduled time");
+            *early_call.latest.lock() = Some((call.period.clone(), began.boot.plus(early_by)));
             target.client.sleep_until(began.boot.plus(early_by)).await?;
             call.seen = None;
             call.wait = wait.extended_by(early_by);

@@ -15,10 +15,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::driver::LockTarget;
+use crate::lease::events::End;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::primitives::once::success::{Recording, UnrecordedSuccesses};
 use crate::runtime::clock::WallTime;
+use crate::runtime::log_queue;
 
 /// The configuration of a [`Once`](crate::once::Once). A run keeps a copy for recording its result.
 #[derive(Clone)]
@@ -113,13 +115,17 @@ impl Run {
         let RunSettings { target, period, options, record_timeout, unrecorded, .. } = *settings;
         let client = Arc::clone(&target.client);
         let is_scheduled = period.is_some();
+        let lease = Arc::clone(&guard.state);
         let recording =
             unrecorded.record(target, guard, completion, period, options, record_timeout);
+        let recording = recording
+            .inspect(move |recording| lease.report_end(End::of_release(recording.loss.as_ref())));
         // Record in one of the library's tasks, which continues if the caller drops this future.
         let Recording { mut outcome, loss } = match client.call(recording.map(Ok)).await {
             Ok(recording) => recording,
             Err(error) => Recording { outcome: Err(error), loss: None },
         };
+        log_queue::flush();
 
         // `ResultMissing` implies that the success was recorded, so it must not mask another error.
         if outcome.is_ok()

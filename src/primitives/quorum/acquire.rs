@@ -13,6 +13,7 @@ use proto::types::error::{Error, ErrorKind, Result, ended_early};
 use proto::types::token::FencingToken;
 use tokio::sync::oneshot;
 
+use crate::lease::events::Call;
 use crate::lease::guard::LockGuard;
 use crate::primitives::outage::{AfterFailure, StoreOutage};
 use crate::primitives::quorum::context::QuorumContext;
@@ -27,9 +28,13 @@ use crate::runtime::clock::{BootTime, timeout};
 const MAX_TRY_ROUNDS: u32 = 4;
 
 /// Runs rounds until one is won or `wait` is over.
-pub(super) async fn acquire(context: QuorumContext, wait: Wait) -> Result<LockGuard> {
+pub(super) async fn acquire(
+    context: QuorumContext,
+    wait: Wait,
+    call: Option<Call>,
+) -> Result<LockGuard> {
     let context = Arc::new(context);
-    let mut acquisition = Acquisition::new(Arc::clone(&context), wait);
+    let mut acquisition = Acquisition::new(Arc::clone(&context), wait, call);
 
     // Rounds sleep, so they must run in one of the library's tasks. Shutdowns don't wait for this
     // task: it writes nothing itself, and one store's shutdown must not depend on the other stores.
@@ -77,10 +82,12 @@ struct Acquisition {
     last_holder: Option<FencingToken>,
     outage: StoreOutage,
     conflicts: u32,
+    /// The call, until it has reported that it's waiting.
+    call: Option<Call>,
 }
 
 impl Acquisition {
-    fn new(context: Arc<QuorumContext>, wait: Wait) -> Self {
+    fn new(context: Arc<QuorumContext>, wait: Wait, call: Option<Call>) -> Self {
         let rng = &context.coordinator().store.rng;
         Self {
             polling: Backoff::new(POLLING, Arc::clone(rng)),
@@ -92,6 +99,7 @@ impl Acquisition {
             last_holder: None,
             outage: StoreOutage::default(),
             conflicts: 0,
+            call,
         }
     }
 
@@ -149,6 +157,12 @@ impl Acquisition {
             RoundFailure::Busy { info, free_at } => {
                 self.outage.reset();
                 self.retrying.reset();
+                if let Some(call) = self.call.take()
+                    && call.wants_waiting()
+                {
+                    let holder = info.holders.first().map(|holder| holder.owner.clone());
+                    call.report_waiting(&self.context.name, holder);
+                }
 
                 // Reset the backoff when the holder changes, because the new hold may be brief.
                 let holder = info.holders.first().map(|holder| holder.token);

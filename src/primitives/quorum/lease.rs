@@ -28,12 +28,14 @@ use proto::record::Explanation;
 use proto::types::error::{Error, ErrorKind, Result};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::lease::events::End;
 use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard};
 use crate::lease::state::LeaseState;
 use crate::primitives::lock_all::release_all;
 use crate::primitives::quorum::round::Round;
 use crate::primitives::quorum::vote::MemberReport;
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
+use crate::runtime::log_queue::log_later;
 use crate::runtime::mutex::Mutex;
 use crate::runtime::tasks::Spawn;
 
@@ -55,7 +57,6 @@ pub(super) fn into_composite_guard(mut round: Round) -> Result<LockGuard, Vec<Lo
 
     let token = members[0].token;
     debug_assert!(members.iter().all(|member| member.token == token), "one round, one token");
-    tracing::info!(lock = %context.name, %token, "acquired by a majority");
 
     let clock = Arc::clone(context.clock());
     let state = LeaseState::new(
@@ -178,7 +179,12 @@ impl CompositeTask {
             // renewals prove that it kept a majority throughout. A new entry can't prove that,
             // because another holder may have had this member in the meantime (hazard H43).
             if self.state.is_held() {
-                tracing::info!(lock = %self.state.name, member = index, "acquired one more member");
+                log_later!(
+                    INFO,
+                    lock = self.state.name,
+                    member = index,
+                    "one more member joined the lease"
+                );
                 self.state.add_member(Arc::clone(&guard.state));
             } else {
                 // Overwriting the report drops the guard, which releases the member.
@@ -260,6 +266,7 @@ impl CompositeTask {
         reply: Option<oneshot::Sender<Result<ReleaseOutcome>>>,
     ) {
         let result = self.release_members(kind).await;
+        self.state.report_end(End::of_release(result.as_ref().err()));
         if let Some(reply) = reply {
             let _ = reply.send(result);
         }

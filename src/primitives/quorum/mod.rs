@@ -32,6 +32,7 @@ mod vote;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use proto::machine::Wait;
@@ -40,11 +41,13 @@ use proto::types::error::{Error, ErrorKind, Result};
 
 use crate::driver::client::Client;
 use crate::driver::waiting_methods;
+use crate::lease::events::Call;
 use crate::lease::guard::LockGuard;
 use crate::lease::holding::waits_for_itself;
 use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
 use crate::lease::setters::option_methods;
+use crate::primitives::methods::timeout_method;
 use crate::primitives::quorum::context::QuorumContext;
 pub use crate::primitives::quorum::view::{QuorumInfo, QuorumMember};
 use crate::runtime::clock::Clock;
@@ -129,7 +132,7 @@ impl Quorum {
     /// Names follow the same rules as for [`Store::lock`](crate::Store::lock).
     pub fn lock(&self, name: impl Into<String>) -> QuorumLock {
         let quorum = self.clone();
-        QuorumLock { quorum, name: name.into(), options: LockOptions::default() }
+        QuorumLock { quorum, name: name.into(), options: LockOptions::default(), timeout: None }
     }
 
     /// Returns how many stores must agree.
@@ -155,6 +158,7 @@ pub struct QuorumLock {
     quorum: Quorum,
     name: String,
     options: LockOptions,
+    timeout: Option<Duration>,
 }
 
 impl fmt::Debug for QuorumLock {
@@ -173,6 +177,7 @@ impl QuorumLock {
     }
 
     option_methods!(r#"let lock = quorum.lock("failover/primary")"#);
+    timeout_method!(r#"let lock = quorum.lock("failover/primary")"#);
 
     waiting_methods! {
         /// Acquires the lock, waiting until it's available.
@@ -274,7 +279,12 @@ impl QuorumLock {
             let members = Arc::clone(&self.quorum.members);
             let context =
                 QuorumContext::new(self.name.clone(), members, self.quorum.majority(), config);
-            acquire::acquire(context, wait).await
+            let call = Call::begin(&**self.clock());
+            let guard = acquire::acquire(context, wait, call.clone()).await?;
+            if let Some(call) = &call {
+                guard.state.report_acquired(call);
+            }
+            Ok(guard)
         })
     }
 

@@ -61,6 +61,7 @@ impl BatchRecord {
         options.ttl = options.ttl.map(|ttl| ttl.min(LockOptions::DEFAULT_TTL));
         options.max_hold = None;
         options.renew_every = None;
+        options.is_internal = true;
 
         let key = batch_key(&settings.prefix);
         let forever = Settings { retention: None, ..settings.clone() };

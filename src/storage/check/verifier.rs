@@ -48,6 +48,7 @@ use proto::types::error::{Error, ErrorKind, Result};
 use tokio::sync::Notify;
 
 use crate::runtime::clock::BootTime;
+use crate::runtime::log_queue::log_later;
 use crate::runtime::mutex::Mutex;
 use crate::storage::check::cache::{self, ALERT_TARGET, CacheHit, CacheUpdate, Entry};
 use crate::storage::check::claim::{self, Claim, ClaimOutcome, Claimant};
@@ -338,7 +339,7 @@ impl Verifier {
             // Keep the old pass. Keep the claim too, so that other processes also wait out the
             // interval.
             Err(error) => {
-                tracing::info!(%error, "the store check will be repeated later");
+                log_later!(INFO, error = error, "the store check will be repeated later");
                 return Refresh::StillDue;
             }
         }
@@ -429,7 +430,7 @@ impl Verifier {
         let is_new_server = transport.take_new_server();
         let has_changed = self.results.lock().on_write(version.shows_versioning(), is_new_server);
         if has_changed {
-            tracing::info!("the bucket's versioning or its server has changed since its check");
+            log_later!(INFO, "the bucket's versioning or its server has changed since its check");
             self.found_change.notify_one();
         }
     }
@@ -489,7 +490,7 @@ impl Verifier {
         lifts: Option<&Proof>,
     ) -> CheckOutcome {
         if depth == Depth::Full {
-            tracing::info!("checking whether the store can hold locks");
+            log_later!(INFO, "checking whether the store can hold locks");
         }
         let began_in = self.results.lock().state;
         let CheckOutcome { mut diagnosis, origin } = diagnosis::run(transport, depth).await;

@@ -1268,6 +1268,11 @@ impl RecordMachine {
         !self.acquirers.is_empty() || !self.handoff.is_empty()
     }
 
+    /// Whether the acquisitions have found the lock busy, or are waiting for a hand-off.
+    pub fn is_blocked(&self) -> bool {
+        self.acquirers.is_polling() || (!self.handoff.is_empty() && self.has_lease_in_use())
+    }
+
     /// Whether a write is in flight or due. A shutdown has to wait for it, or an update would be
     /// lost or the lock would stay taken.
     pub fn has_unflushed_writes(&self) -> bool {

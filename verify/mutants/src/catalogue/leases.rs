@@ -6,6 +6,16 @@ use crate::edit::{declare, insert, replace, skip};
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
+        name: "subscriber-runs-on-the-renewal-thread",
+        mistake: "an event is emitted where it arises, so a slow subscriber delays renewals",
+        caught_by: Rust("events", "lease_is_renewed_while_the_subscriber_is_blocked"),
+        edits: &[replace(
+            "src/runtime/log_queue.rs",
+            "queue.events.lock().push_back(Box::new(emit))",
+            "emit()",
+        )],
+    },
+    Mutant {
         name: "resumed-from-response",
         mistake: "a resumed lease starts at the response to its renewal",
         caught_by: Rust(

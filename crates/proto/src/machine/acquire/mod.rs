@@ -190,6 +190,11 @@ impl Acquirers {
         self.pending.iter().any(|acquire| acquire.is_starved(now))
     }
 
+    /// Whether any acquisition is polling, because a holder or a waiter is ahead of it.
+    pub(super) fn is_polling(&self) -> bool {
+        !self.is_empty() && self.polls.is_some()
+    }
+
     /// Whether any acquisition has a deadline.
     pub(super) fn has_deadline(&self) -> bool {
         self.pending.iter().any(|acquire| matches!(acquire.request().wait, Wait::Until(_)))
