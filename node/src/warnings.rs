@@ -1,18 +1,21 @@
-//! Collects the library's warnings for `ts/warnings.ts`.
+//! Collects the library's warnings for `ts/warnings.ts`, and its lock events for `ts/events.ts`.
 //!
 //! Warnings often come from the thread that renews leases, which must never wait for an event loop.
 //! So we only queue each warning in a JavaScript thread's inbox, and that thread drains the inbox
 //! when it can.
 
+use std::cell::OnceCell;
 use std::collections::HashMap;
 use std::fmt::Debug;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, ThreadId};
 
 use napi_derive::napi;
-use tracing::field::Field;
+use serde_json::{Map, Value};
+use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
+use tracing::subscriber::DefaultGuard;
 use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::listener::{Listener, Notifier, notifier};
@@ -27,6 +30,14 @@ const CODES: [(&str, &str); 6] = [
     ("leaselock::unrecorded", "LEASELOCK_UNRECORDED"),
     ("leaselock::proxy", "LEASELOCK_PROXY"),
 ];
+
+/// The start of the targets of a lock's four events. The event's name follows.
+const LOCK_EVENTS: &str = "leaselock::events::";
+
+thread_local! {
+    /// Keeps this JavaScript thread's own subscriber installed, once it wants lock events.
+    static OWN_SUBSCRIBER: OnceCell<DefaultGuard> = const { OnceCell::new() };
+}
 
 /// One inbox for each JavaScript thread that has loaded the addon.
 static INBOXES: LazyLock<Mutex<HashMap<ThreadId, Inbox>>> = LazyLock::new(Mutex::default);
@@ -48,8 +59,29 @@ pub fn take_warnings() -> Vec<Warning> {
     }
 }
 
-/// Registers `listener` to be called after each warning, replacing this thread's previous listener.
-/// The listener doesn't keep the process alive.
+/// Starts collecting the events of the locks that this thread acquires from now on.
+///
+/// The library sends a lock's events to the subscriber that was current when it was acquired. So a
+/// subscriber for each thread keeps the threads' events apart.
+#[napi(catch_unwind)]
+pub fn collect_events() {
+    let collector = Collector { events_for: Some(thread::current().id()) };
+    OWN_SUBSCRIBER.with(|own| {
+        own.get_or_init(|| tracing::subscriber::set_default(collector));
+    });
+}
+
+/// Drains this thread's lock events. Each is a JSON object of its fields, with its name as `event`.
+#[napi(catch_unwind)]
+pub fn take_events() -> Vec<String> {
+    match inboxes().get_mut(&thread::current().id()) {
+        Some(inbox) => std::mem::take(&mut inbox.events),
+        None => Vec::new(),
+    }
+}
+
+/// Registers `listener` to be called after each warning or event, replacing this thread's previous
+/// listener. The listener doesn't keep the process alive.
 #[napi(catch_unwind)]
 pub fn listen_for_warnings(listener: Listener<true>) {
     if let Some(inbox) = inboxes().get_mut(&thread::current().id()) {
@@ -60,7 +92,7 @@ pub fn listen_for_warnings(listener: Listener<true>) {
 /// Starts collecting warnings for this thread.
 pub(crate) fn open_inbox() {
     // This fails if another thread installed the subscriber first. That's fine: it serves us too.
-    let _ = tracing::subscriber::set_global_default(Collector);
+    let _ = tracing::subscriber::set_global_default(Collector { events_for: None });
     inboxes().insert(thread::current().id(), Inbox::default());
 }
 
@@ -75,6 +107,7 @@ fn inboxes() -> MutexGuard<'static, HashMap<ThreadId, Inbox>> {
 #[derive(Default)]
 struct Inbox {
     warnings: Vec<Warning>,
+    events: Vec<String>,
     notifier: Option<Notifier>,
 }
 
@@ -86,6 +119,15 @@ impl Inbox {
             return;
         }
         self.warnings.push(warning);
+        self.notify();
+    }
+
+    fn deliver_event(&mut self, event: String) {
+        self.events.push(event);
+        self.notify();
+    }
+
+    fn notify(&self) {
         if let Some(notify) = &self.notifier {
             notify();
         }
@@ -97,18 +139,60 @@ fn code_of(metadata: &Metadata<'_>) -> Option<&'static str> {
     Some(code)
 }
 
-struct Collector;
+/// Converts one of a lock's four events to JSON. Returns `None` for any other event.
+fn lock_event_json(event: &Event<'_>) -> Option<String> {
+    let name = event.metadata().target().strip_prefix(LOCK_EVENTS)?;
+    let mut fields = Fields::default();
+    event.record(&mut fields);
+    fields.values.remove("message");
+    fields.values.insert("event".to_owned(), name.into());
+    Some(Value::Object(fields.values).to_string())
+}
+
+#[derive(Default)]
+struct Fields {
+    values: Map<String, Value>,
+}
+
+impl Visit for Fields {
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.values.insert(field.name().to_owned(), value.into());
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.values.insert(field.name().to_owned(), value.into());
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
+        self.values.insert(field.name().to_owned(), format!("{value:?}").into());
+    }
+}
+
+struct Collector {
+    /// The JavaScript thread that gets the lock events. `None` collects only warnings.
+    events_for: Option<ThreadId>,
+}
 
 impl Subscriber for Collector {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        if metadata.target().starts_with(LOCK_EVENTS) {
+            return self.events_for.is_some();
+        }
         metadata.is_event() && *metadata.level() <= Level::WARN && code_of(metadata).is_some()
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(LevelFilter::WARN)
+        Some(if self.events_for.is_some() { LevelFilter::INFO } else { LevelFilter::WARN })
     }
 
     fn event(&self, event: &Event<'_>) {
+        if let Some(thread) = self.events_for
+            && let Some(json) = lock_event_json(event)
+            && let Some(inbox) = inboxes().get_mut(&thread)
+        {
+            return inbox.deliver_event(json);
+        }
+
         let Some(code) = code_of(event.metadata()) else { return };
         let mut message = String::new();
         event.record(&mut |field: &Field, value: &dyn Debug| match field.name() {

@@ -63,6 +63,74 @@ class PastHolder(_Interval):
     reason: str | None
 
 
+class Waiter(TypedDict):
+    """A place in a lock's queue."""
+
+    id: str
+    mode: Literal["exclusive", "shared"]
+    permits: int
+    since: str
+    owner: Owner
+
+
+class Completed(TypedDict):
+    """The recorded success of work that runs once."""
+
+    result: Any
+    result_missing: NotRequired[str]
+    fingerprint: NotRequired[str]
+    at: str
+    token: int
+    retention_ms: int | None
+    owner: Owner
+
+
+class PeriodInfo(TypedDict):
+    """The latest period in which a scheduled job was called."""
+
+    start: str
+    end: str
+    schedule: str
+    missed: int
+
+
+class LockInfo(TypedDict):
+    """The state of a lock or key."""
+
+    name: str
+    kind: Literal["lock", "rwlock", "semaphore", "once"] | None
+    state: Literal["absent", "free", "held", "expired", "done", "failed", "unreadable"]
+    token: int | None
+    holders: list[Holder]
+    limit: NotRequired[int]
+    waiters: list[Waiter]
+    payload: Any
+    done: NotRequired[Completed]
+    attempts: NotRequired[int]
+    period: NotRequired[PeriodInfo]
+    history: list[PastHolder]
+    last_modified: str | None
+    problem: str | None
+
+
+class QuorumMember(TypedDict):
+    """A lock's record in one store of a quorum."""
+
+    url: str
+    lock: LockInfo | None
+    problem: str | None
+
+
+class QuorumInfo(TypedDict):
+    """The state of a lock across the stores of a quorum."""
+
+    name: str
+    state: Literal["free", "held"] | None
+    holder: Holder | None
+    token: int | None
+    members: list[QuorumMember]
+
+
 class PeriodVerdict(TypedDict):
     """The outcome of one period of a scheduled job."""
 

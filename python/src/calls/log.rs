@@ -3,18 +3,31 @@
 //! Events often come from a thread that renews leases, which must not wait for the GIL. The
 //! emitting thread therefore only formats the message and queues it.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use pyo3::prelude::*;
-use tracing::field::Field;
+use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::calls::queue::Queue;
 
-/// Queued messages, as `(level, text)`.
-pub(super) static LOG: Queue<(u8, String)> = Queue::new();
+/// The start of the targets of a lock's four events. The event's name follows.
+const LOCK_EVENTS: &str = "leaselock::events::";
+
+pub(super) static LOG: Queue<Line> = Queue::new();
+
+/// A message's level, its text, and the attributes for its `LogRecord`.
+type Line = (u8, String, BTreeMap<&'static str, Option<Value>>);
+
+#[derive(IntoPyObject)]
+pub(crate) enum Value {
+    Flag(bool),
+    Number(u64),
+    Text(String),
+}
 
 /// Events below this Python `logging` level aren't forwarded.
 static MIN_LEVEL: AtomicU8 = AtomicU8::new(python_level(Level::WARN));
@@ -33,7 +46,7 @@ pub(crate) fn set_log_level(level: u8) {
 
 /// Returns the next queued message, or `None` if `Queue::pop` does.
 #[pyfunction]
-pub(crate) fn next_log_line(py: Python<'_>, wait: bool) -> Option<(u8, String)> {
+pub(crate) fn next_log_line(py: Python<'_>, wait: bool) -> Option<Line> {
     py.detach(|| LOG.pop(wait))
 }
 
@@ -49,7 +62,7 @@ impl Subscriber for PythonSubscriber {
 
     fn event(&self, event: &Event<'_>) {
         let level = python_level(*event.metadata().level());
-        LOG.push(Some((level, format_event(event))));
+        LOG.push(Some((level, format_event(event), attributes_of(event))));
     }
 
     // No span is ever enabled, so the remaining methods have nothing to do.
@@ -71,6 +84,38 @@ fn format_event(event: &Event<'_>) -> String {
         name => text.push_str(&format!(" {name}={value:?}")),
     });
     text
+}
+
+/// Returns the fields of one of a lock's four events, and its name as `lock_event`. Other events
+/// get no attributes, because their fields could have names that `LogRecord` reserves.
+fn attributes_of(event: &Event<'_>) -> BTreeMap<&'static str, Option<Value>> {
+    let Some(name) = event.metadata().target().strip_prefix(LOCK_EVENTS) else {
+        return BTreeMap::new();
+    };
+    // A field without a value isn't visited, and becomes `None`.
+    let mut fields = Fields { values: event.fields().map(|field| (field.name(), None)).collect() };
+    event.record(&mut fields);
+    fields.values.remove("message");
+    fields.values.insert("lock_event", Some(Value::Text(name.to_owned())));
+    fields.values
+}
+
+struct Fields {
+    values: BTreeMap<&'static str, Option<Value>>,
+}
+
+impl Visit for Fields {
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.values.insert(field.name(), Some(Value::Flag(value)));
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.values.insert(field.name(), Some(Value::Number(value)));
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
+        self.values.insert(field.name(), Some(Value::Text(format!("{value:?}"))));
+    }
 }
 
 /// Converts `level` to a `logging` level. `logging` has no `TRACE`, so we put it below `DEBUG`.
