@@ -2,6 +2,7 @@
 
 import { addAbortListener } from "node:events";
 import { callAddon } from "./errors.js";
+import { collectEventsIfWanted, publishEvents } from "./events.js";
 import { type NativeCall, native } from "./native.js";
 import { isAborted } from "./questions.js";
 import { emitWarnings, listenForWarnings } from "./warnings.js";
@@ -20,6 +21,7 @@ interface WaitOptions {
  */
 export async function call<T>(start: () => NativeCall<T>, { signal, isWeak }: WaitOptions = {}): Promise<T> {
   if (isAborted(signal)) throw signal?.reason;
+  collectEventsIfWanted();
   const operation = callAddon(start);
 
   let wake = () => {};
@@ -40,6 +42,8 @@ export async function call<T>(start: () => NativeCall<T>, { signal, isWeak }: Wa
 
       await new Promise<void>((resolve) => {
         wake = resolve;
+        // Publish `waiting` now. Set `wake` first, because a subscriber may abort the signal.
+        publishEvents();
       });
       // Register only after the first `await`, or Jest would report the listener as an open handle.
       listenForWarnings();
@@ -47,6 +51,7 @@ export async function call<T>(start: () => NativeCall<T>, { signal, isWeak }: Wa
   } finally {
     stopListening();
     operation.close();
+    publishEvents();
     // Node.js prints warnings on the next tick. Wait for that, or the caller might exit first.
     if (emitWarnings()) await call(() => native.yieldNow());
   }

@@ -29,6 +29,7 @@ export {
   UnconfirmedError,
 } from "./errors.js";
 export { escape } from "./escape.js";
+export type { LockEvent } from "./events.js";
 export { Claimed, type Data, Fence, type FenceOptions, Objects, type ObjectsOptions } from "./fence.js";
 export type { DetachedLease, Guard, OwnedGuard } from "./guard.js";
 export type {

@@ -114,6 +114,7 @@ export interface NativeFakeStore {
   store(): NativeStore;
   otherProcess(): NativeStore;
   loseLease(name: string): NativeCall<void>;
+  takeOver(name: string): NativeCall<string>;
   startOutage(): void;
   endOutage(): void;
   advance(ms: number): NativeCall<void>;
@@ -122,6 +123,8 @@ export interface NativeFakeStore {
 interface Addon {
   cleanUpWithThread(): void;
   takeWarnings(): { message: string; code: string }[];
+  collectEvents(): void;
+  takeEvents(): string[];
   listenForWarnings(listener: () => void): void;
   yieldNow(): NativeCall<void>;
   escape(text: Uint8Array): string;

@@ -1,5 +1,6 @@
 // Forwards the Rust core's warnings to `process.emitWarning`. They're collected in src/warnings.rs.
 
+import { publishEvents } from "./events.js";
 import { native } from "./native.js";
 
 let isListening = false;
@@ -16,9 +17,14 @@ export function emitWarnings(): boolean {
   return warnings.length > 0;
 }
 
-/** Starts also emitting warnings that arrive between calls, for example from a background store check. */
+/** Starts also emitting warnings and events that arrive between calls, for example from a background store check. */
 export function listenForWarnings(): void {
   if (isListening) return;
   isListening = true;
-  native.listenForWarnings(emitWarnings);
+  native.listenForWarnings(() => {
+    emitWarnings();
+    publishEvents();
+  });
+  // Something may have arrived before there was a listener.
+  publishEvents();
 }

@@ -175,6 +175,11 @@ def log_level(level: int) -> None:
 
     Messages below `level` are dropped. Defaults to `logging.WARNING`.
 
+    At `logging.INFO`, each lock that you acquire afterwards logs its events.
+    Their records have the attribute `lock_event`, which is "waiting",
+    "acquired", "released" or "lost". See docs/reference/metrics.md for the
+    other attributes.
+
     If gevent or eventlet has patched `threading`, messages go to stderr instead
     of the logger. Warnings also go to stderr if your program hasn't imported
     `logging`.

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from ._decorators import TakesGuardFirst
     from ._leaselock import Call, GuardHandle
-    from ._types import BreakOutcome, Seconds
+    from ._types import BreakOutcome, LockInfo, QuorumInfo, Seconds
 
     P = ParamSpec("P")
     T = TypeVar("T")
@@ -227,7 +227,7 @@ class Lock:
         """Async version of `locked`."""
         return wait_and_convert(self._inspect("locked"), _may_be_held)
 
-    def inspect(self) -> dict[str, Any]:
+    def inspect(self) -> LockInfo:
         """Read the lock's state from the store.
 
         Returns the same dict that `leaselock show --json` prints, with keys
@@ -239,7 +239,7 @@ class Lock:
         """
         return wait(self._inspect("inspect"))
 
-    def inspect_async(self) -> Coroutine[Any, Any, dict[str, Any]]:
+    def inspect_async(self) -> Coroutine[Any, Any, LockInfo]:
         """Async version of `inspect`."""
         return wait_async(self._inspect("inspect"))
 
@@ -466,7 +466,7 @@ class Lock:
         self._guards.remove_unless_in_block(guard)
         return guard._release()
 
-    def _inspect(self, method: str) -> Call[dict[str, Any]]:
+    def _inspect(self, method: str) -> Call[LockInfo]:
         return self._spec.single_handle(method, allow_quorum=True).inspect()
 
     def _resize(self, limit: int) -> Call[None]:
@@ -722,7 +722,16 @@ def _is_left_to(guard: Guard, here: Place) -> bool:
     return acquirer.id == here.caller.id or (acquirer.thread == here.caller.thread and acquirer.is_finished_task())
 
 
-def _may_be_held(info: dict[str, Any]) -> bool:
+if TYPE_CHECKING:
+
+    class QuorumLock(Lock):
+        """What type checkers take a quorum's `Lock` to be, because its `inspect` has another result."""
+
+        def inspect(self) -> QuorumInfo: ...  # type: ignore[override]
+        def inspect_async(self) -> Coroutine[Any, Any, QuorumInfo]: ...  # type: ignore[override]
+
+
+def _may_be_held(info: LockInfo) -> bool:
     # Only report "free" if we're sure. A corrupt record may hide a holder, and so may a quorum whose state is unknown.
     return info["state"] in ("held", "unreadable", None)
 

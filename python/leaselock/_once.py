@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from ._decorators import TakesGuardFirst
     from ._leaselock import Call
     from ._run import Run
-    from ._types import BreakOutcome
+    from ._types import BreakOutcome, LockInfo
 
     P = ParamSpec("P")
     T = TypeVar("T")
@@ -92,7 +92,7 @@ class Once:
         """The key that identifies the work."""
         return self._key
 
-    def inspect(self) -> dict[str, Any]:
+    def inspect(self) -> LockInfo:
         """Read the key's current state and run history from the store.
 
         Returns a dict with the same fields as `leaselock show --json`, which
@@ -100,7 +100,7 @@ class Once:
         """
         return wait(self._handle().inspect())
 
-    def inspect_async(self) -> Coroutine[Any, Any, dict[str, Any]]:
+    def inspect_async(self) -> Coroutine[Any, Any, LockInfo]:
         """Async version of `inspect`."""
         return wait_async(self._handle().inspect())
 

@@ -26,11 +26,11 @@ if TYPE_CHECKING:
     from ._election import Election
     from ._lease_options import EachOptions, LockOptions, OnceOptions
     from ._leaselock import Call
-    from ._lock import Lock
+    from ._lock import Lock, QuorumLock
     from ._objects import Objects
     from ._once import Once
     from ._overview import Overview
-    from ._types import PruneReport, Seconds
+    from ._types import LockInfo, PruneReport, Seconds
 
 
 class WholeStore(str):
@@ -296,7 +296,7 @@ class Store(BaseStore):
         """
         return Items(self._handle().names(prefix, to_optional_seconds(since)))
 
-    def list(self, prefix: str = "", *, since: Seconds | None = None) -> Items[dict[str, Any]]:
+    def list(self, prefix: str = "", *, since: Seconds | None = None) -> Items[LockInfo]:
         """Iterate over all locks and keys whose names start with `prefix`.
 
         Works with `for` and `async for`. Each item is a dict in the format of
@@ -309,7 +309,7 @@ class Store(BaseStore):
         """
         return Items(self._handle().list(prefix, to_optional_seconds(since), only_keys=False))
 
-    def list_once(self, prefix: str = "", *, since: Seconds | None = None) -> Items[dict[str, Any]]:
+    def list_once(self, prefix: str = "", *, since: Seconds | None = None) -> Items[LockInfo]:
         """Like `list`, but yield only the keys of `Store.once`.
 
         Every lock still costs a request, because only its record shows whether
@@ -379,7 +379,7 @@ class Store(BaseStore):
         """Async version of `history`."""
         return wait_async(self._handle().history(prefix, to_optional_seconds(since)))
 
-    def waiters(self, prefix: str = "") -> builtins.list[dict[str, Any]]:
+    def waiters(self, prefix: str = "") -> builtins.list[LockInfo]:
         """Return the locks that start with `prefix` and have queued waiters.
 
         The result is a list of dicts in the format of `Lock.inspect`, sorted by
@@ -391,7 +391,7 @@ class Store(BaseStore):
         """
         return wait(self._handle().waiters(prefix))
 
-    def waiters_async(self, prefix: str = "") -> Coroutine[Any, Any, builtins.list[dict[str, Any]]]:
+    def waiters_async(self, prefix: str = "") -> Coroutine[Any, Any, builtins.list[LockInfo]]:
         """Async version of `waiters`."""
         return wait_async(self._handle().waiters(prefix))
 
@@ -611,8 +611,8 @@ class Quorum:
             if not isinstance(store, Store):
                 raise wrong_type(store, "Store")
 
-    def lock(self, name: str, **options: Unpack[LockOptions]) -> Lock:
-        """Return the lock called `name`, kept in all of the stores.
+    def lock(self, name: str, **options: Unpack[LockOptions]) -> QuorumLock:
+        """Return the `Lock` called `name`, kept in all of the stores.
 
         See `Store.lock` for the options.
         """
@@ -620,7 +620,7 @@ class Quorum:
         if not self._stores:
             raise ValueError("the quorum's list of stores is empty")
         lock._check_spec()  # Reject an invalid number of stores now, rather than on the first acquisition.
-        return lock
+        return lock  # type: ignore[return-value]
 
     def __reduce__(self) -> tuple[Any, ...]:
         return pickled_call(Quorum, self._stores)

@@ -182,17 +182,17 @@ def _write_log_line(wait: bool) -> bool:
     return True
 
 
-def _log(level: int, text: str) -> None:
+def _log(level: int, text: str, attributes: dict[str, object]) -> None:
     # Bypass `logging` if locks are monkey-patched. It takes locks, and a greenlet that waits for one while this thread
     # holds it may never be woken.
     if are_locks_patched():
         write_to_stderr(text)
     else:
-        log(level, text)
+        log(level, text, attributes=attributes)
 
 
-def log(level: int, text: str, error: BaseException | None = None) -> None:
-    """Log a message to the `leaselock` logger, with the traceback of `error`.
+def log(level: int, text: str, error: BaseException | None = None, attributes: dict[str, object] | None = None) -> None:
+    """Log a message to the `leaselock` logger, with the traceback of `error`, and `attributes` on its record.
 
     If the program hasn't imported `logging`, it has no handlers, so we print what `logging` would have printed. We
     don't import it ourselves, because a child forked during that import would wait forever for the import to finish.
@@ -200,7 +200,14 @@ def log(level: int, text: str, error: BaseException | None = None) -> None:
     if "logging" in sys.modules:
         import logging
 
-        logging.getLogger("leaselock").log(level, "%s", text, exc_info=error)
+        logger = logging.getLogger("leaselock")
+        if not attributes:
+            logger.log(level, "%s", text, exc_info=error)
+        elif logger.isEnabledFor(level):
+            # `extra` would raise an error if the program's record factory sets an attribute of the same name.
+            record = logger.makeRecord(logger.name, level, __file__, 0, "%s", (text,), None)
+            vars(record).update(attributes)
+            logger.handle(record)
     elif level >= WARNING:
         if error is not None:
             import traceback

@@ -1,9 +1,12 @@
-"""Types for annotating the result of `Store.status`.
+"""Types for annotating the results of `Store.status` and `inspect`.
 
-The fields match `leaselock status --json`. Timestamps are RFC 3339 strings.
+The fields match `leaselock status --json` and `leaselock show --json`.
+Timestamps are RFC 3339 strings.
 """
 
 from ._overview import Overview
+from ._types import Completed, LockInfo, PeriodInfo, QuorumInfo, QuorumMember, Waiter
 from ._types import Holder, Owner, PastHolder, PeriodVerdict, Verdict
 
 __all__ = ["Holder", "Overview", "Owner", "PastHolder", "PeriodVerdict", "Verdict"]
+__all__ += ["Completed", "LockInfo", "PeriodInfo", "QuorumInfo", "QuorumMember", "Waiter"]

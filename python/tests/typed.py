@@ -189,6 +189,13 @@ async def status_has_types(store: leaselock.Store) -> str:
     return failure["owner"]["host"] if failure else job["name"]
 
 
+async def inspect_has_types(store: leaselock.Store, quorum: leaselock.Quorum) -> None:
+    assert_type(store.lock("a").inspect()["holders"][0]["owner"]["host"], str)
+    assert_type((await store.once("a").inspect_async())["done"]["token"], int)
+    assert_type(next(store.list())["waiters"][0]["since"], str)
+    assert_type(quorum.lock("a").inspect()["members"][0]["url"], str)
+
+
 def several(stores: list[leaselock.Store]) -> dict[str, int]:
     with leaselock.Quorum(stores).lock("x", ttl=10) as guard:
         return guard.tokens
