@@ -278,6 +278,14 @@ metrics() (
     run_interop test_metrics.py
 )
 
+step lock-events "Turns the Python package's lock events into Prometheus metrics, as docs/operate/monitoring.md says" \
+    suite=interop
+lock-events() (
+    use_python_package
+    from_pypi prometheus-client prometheus-client==0.27.0 psutil==7.2.2 "$pinned_pytest"
+    run_interop test_lock_events.py
+)
+
 step ceph "Tests locks on a real Ceph; needs root on Debian or Ubuntu"
 ceph() {
     build
