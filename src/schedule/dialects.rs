@@ -129,12 +129,13 @@ fn read_fields(fields: &[&str], is_aws: bool) -> Option<Reading> {
         [minute, hour, day, month, weekday] if !is_aws => {
             Some(Reading::Certain(fields::expression([minute, hour, day, month, weekday])))
         }
-        [minute, hour, day, month, weekday, "*"] if is_aws || has_days_at(2, 4) => {
+        [minute, hour, day, month, weekday, "*"] if has_days_at(2, 4) => {
             read_with_year("0", [minute, hour, day, month, weekday], is_aws)
         }
         [second, minute, hour, day, month, weekday, "*"] => {
             read_with_year(second, [minute, hour, day, month, weekday], is_aws)
         }
+        // Alibaba Cloud also writes `cron(…)`, but with the second first.
         [second, minute, hour, day, month, weekday] if !has_days_at(2, 4) => {
             read_without_year(second, [minute, hour, day, month, weekday], has_days_at(3, 5))
         }

@@ -387,6 +387,12 @@ fn suggestions(text: &str) -> Vec<String> {
 }
 
 #[test]
+fn six_fields_in_parentheses_need_a_sign_of_their_order() {
+    let refusal = Schedule::parse("cron(0 0 20 * * *)", Some("UTC")).unwrap_err();
+    assert_eq!(refusal.kind(), ErrorKind::InvalidOptions);
+}
+
+#[test]
 fn spelling_with_one_meaning_is_translated() {
     for (text, expected) in [
         // Ranges that wrap
