@@ -201,11 +201,8 @@ def test_older_host_of_a_region_is_accepted(url, serve, export):
     [
         ('"AKIA1"', '"secret-of-AKIA1"', "AKIA1"),
         ("one # ours", "secret-of-one # ours", "one"),
-        (
-            "wJalrXUtnFEMI0K7MDENG0bPxRfiCY",
-            "secret-of-wJalrXUtnFEMI0K7MDENG0bPxRfiCY # ours",
-            "wJalrXUtnFEMI0K7MDENG0bPxRfiCY",
-        ),
+        ("AKIA2", "secret-of-AKIA2 # ours", "AKIA2"),
+        ("Tr0ub4dor3CorrectHorse", "secret-of-Tr0ub4dor3CorrectHorse #42", None),
         ("one", "secret-of-one # part of the password", None),
     ],
 )

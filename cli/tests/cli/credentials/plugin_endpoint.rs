@@ -47,6 +47,13 @@ fn two_endpoints_are_refused_and_named() {
 }
 
 #[test]
+fn block_that_agrees_does_not_hide_one_that_differs() {
+    let ours = "endpoint_url = http://127.0.0.1:9";
+    let settings = format!("{ours}\ns3 =\n  {ours}\ns3api =\n  endpoint_url = http://127.0.0.1:10");
+    assert_code(&show("s3://locks", &settings, &[]), 78);
+}
+
+#[test]
 fn endpoints_that_agree_or_are_overridden_are_accepted() {
     let server = Server::answering(403, "");
     let same = format!(

@@ -41,7 +41,6 @@ use crate::storage::cloud::credentials::reqsign_errors::{explain, own_error};
 use crate::storage::cloud::credentials::{Fetched, RESTART_ADVICE, Source, secret_file};
 use crate::storage::cloud::settings::{Settings, without_quotes};
 use crate::storage::config::credentials::RefreshReason;
-use crate::storage::config::redact::may_be_key;
 
 /// The hint shown when no credentials are found.
 pub(super) const CREDENTIAL_HELP: &str = "set AWS_ACCESS_KEY_ID and \
@@ -551,8 +550,10 @@ fn keys_of(profile: &Profile, file: File) -> Result<Option<aws::Credential>> {
     let Some(id) = profile.get_in(file, "aws_access_key_id") else { return Ok(None) };
     let mut secret = profile.get_in(file, "aws_secret_access_key").unwrap_or_default();
     // On some servers the secret is a password, which may contain ` #`. So we need another sign that
-    // this is a comment: it follows a generated key, or the ID has a comment too.
-    if may_be_key(without_comment(secret)) || without_comment(id) != id {
+    // this is a comment: AWS issued the key, or the ID has a comment too.
+    let is_of_aws =
+        ["AKIA", "ASIA"].iter().any(|start| id.trim_start_matches(['"', '\'']).starts_with(start));
+    if is_of_aws || without_comment(id) != id {
         secret = without_comment(secret);
     }
     if secret.contains(char::REPLACEMENT_CHARACTER) {
@@ -569,7 +570,6 @@ fn keys_of(profile: &Profile, file: File) -> Result<Option<aws::Credential>> {
 
     // Keys that AWS issues have no quotes, but those of other servers may.
     let id = without_comment(id);
-    let is_of_aws = ["AKIA", "ASIA"].iter().any(|start| without_quotes(id).starts_with(start));
     let unquoted = |text: &str| if is_of_aws { without_quotes(text) } else { text }.to_owned();
     Ok(Some(aws::Credential {
         access_key_id: unquoted(id),

@@ -147,8 +147,8 @@ pub(super) fn locate(
     Ok((builder, address))
 }
 
-/// Checks that the profile's [plugin endpoint](Profile::plugin_endpoint) is the server at `address`,
-/// unless the user has chosen between them.
+/// Checks that the profile's [plugin endpoints](Profile::plugin_endpoints) are the server at
+/// `address`, unless the user has chosen between them.
 ///
 /// We can neither follow that endpoint nor ignore it. Either would put the locks on another server
 /// than some of the user's programs use, so a lock could have a holder on each.
@@ -161,14 +161,20 @@ pub(super) fn check_plugin_endpoint(
     settings: &Settings<AmazonS3ConfigKey>,
     profile: &Profile,
 ) -> Result<()> {
-    let Some((block, theirs)) = profile.plugin_endpoint() else { return Ok(()) };
+    let mut endpoints = profile.plugin_endpoints().map(|(block, theirs)| {
+        let theirs = without_quotes(theirs);
+        (block, if theirs.contains("://") { theirs.into() } else { format!("https://{theirs}") })
+    });
+    let agrees =
+        |theirs: &str| Url::parse(theirs).is_ok_and(|it| server(&it, None) == address.server);
+    let Some((block, theirs)) = endpoints.find(|(_, theirs)| !agrees(theirs)) else {
+        return Ok(());
+    };
+
     let is_chosen = S3Url::parse(url)?.server.is_some()
         || endpoint_is_option(settings)
         || profile.is_on("ignore_configured_endpoint_urls");
-    let theirs = without_quotes(theirs);
-    let theirs = if theirs.contains("://") { theirs.into() } else { format!("https://{theirs}") };
-    let agrees = Url::parse(&theirs).is_ok_and(|theirs| server(&theirs, None) == address.server);
-    if is_chosen || agrees {
+    if is_chosen {
         return Ok(());
     }
 

@@ -219,10 +219,10 @@ impl Profile {
         profile_syntax::value_in_table(self.get("s3")?, key)
     }
 
-    /// Returns the `endpoint_url` under `s3 =` or `s3api =`, and the name of its block. The AWS CLI
-    /// uses it if it has the endpoint plugin, and the SDKs never do.
-    pub(super) fn plugin_endpoint(&self) -> Option<(&'static str, &str)> {
-        ["s3", "s3api"].into_iter().find_map(|block| {
+    /// Returns each `endpoint_url` under `s3 =` or `s3api =`, and the name of its block. The AWS CLI
+    /// uses these if it has the endpoint plugin, and the SDKs never do.
+    pub(super) fn plugin_endpoints(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        ["s3", "s3api"].into_iter().filter_map(|block| {
             let endpoint = profile_syntax::value_in_lines(self.get(block)?, "endpoint_url")?;
             if endpoint.is_empty() { None } else { Some((block, without_comment(endpoint))) }
         })
