@@ -423,3 +423,15 @@ fn credential_process_works_if_children_are_ignored() {
     assert!(!stderr(&output).contains("No child"), "{}", stderr(&output));
     assert!(server.header("authorization").contains("credential=printed/"));
 }
+
+#[test]
+fn oversized_response_of_a_credential_service_is_refused_at_once() {
+    let (home, store) = (TempDir::new().unwrap(), Server::answering(403, ""));
+    let keys = r#"{"AccessKeyId":"a","SecretAccessKey":"b","Token":"c","Expiration":"2100-01-01T00:00:00Z"}"#;
+    let service = Server::answering(200, &format!("{keys}{}", " ".repeat(1 << 20)));
+    let address = format!("http://{}/", service.address);
+
+    let variables = [("AWS_CONTAINER_CREDENTIALS_FULL_URI", address.as_str())];
+    assert_code(&finish(newcomer(&home, &store.url(""), &variables).args(["show", "x"])), 77);
+    assert!(store.heads.lock().unwrap().is_empty());
+}

@@ -22,6 +22,7 @@ use object_store::{Error, ObjectStoreExt, Result, UpdateVersion};
 use crate::storage::backend::BoxError;
 use crate::storage::backend::delete::{Deleter, HttpDelete, unsupported};
 use crate::storage::cloud::build::BuiltStore;
+use crate::storage::cloud::http::body;
 
 /// The provider-specific parts of a delete.
 pub(super) trait Provider: fmt::Debug + Send + Sync + 'static {
@@ -176,7 +177,7 @@ impl<P: Provider> Bucket<P> {
 
         let response = self.built.client.execute(request).await.map_err(generic)?;
         let status = response.status();
-        let body = response.into_body().bytes().await.unwrap_or_default();
+        let body = body::read(response.into_body()).await.unwrap_or_default();
         if status.is_success() {
             return Ok(());
         }

@@ -39,7 +39,7 @@ use crate::runtime::variables::Variables;
 use crate::storage::cloud::http::certificates::SystemRoots;
 use crate::storage::cloud::http::clients::{HttpClients, Route};
 use crate::storage::cloud::http::options::CONNECT_TIMEOUT;
-use crate::storage::cloud::http::quoted_secrets;
+use crate::storage::cloud::http::{body, quoted_secrets};
 use crate::storage::transport::hints;
 
 /// How long to wait for a service that is known to exist before sending a copy of the request. This
@@ -233,7 +233,7 @@ impl CredentialClient {
             }
             Ok(response) => outcome_of(response.status(), response.body()),
             Err(error) if is_probe && is_silence(error) => Outcome::Silent,
-            Err(_) if is_probe => Outcome::Final,
+            Err(error) if is_probe || body::is_too_large(error) => Outcome::Final,
             Err(error) if may_be_absent && shows_absence(error) => Outcome::Final,
             Err(_) => Outcome::Outage,
         });
@@ -343,7 +343,7 @@ impl CredentialClient {
 /// because its body may end up in an error message.
 async fn exchange(client: &HttpClient, request: HttpRequest) -> Result<Response<Bytes>, HttpError> {
     let (head, body) = client.execute(request.clone()).await?.into_parts();
-    let mut body = body.bytes().await?;
+    let mut body = body::read(body).await?;
     if !head.status.is_success() {
         let secrets = quoted_secrets::of_login(&request);
         body = quoted_secrets::hide(&secrets, &String::from_utf8_lossy(&body)).into();

@@ -7,9 +7,11 @@
 //! - [`late_connections`] keeps connections that were slow to open, for use by later requests.
 //! - [`clients`] creates the underlying HTTP clients, with the store's [`options`], [`proxy`] and
 //!   [`certificates`], which come from [`ca_files`].
+//! - [`body`] reads a small response, up to a limit.
 //! - [`compression`] gets the stored bytes of a compressed object.
 //! - [`quoted_secrets`] redacts a request's secrets from an error response that quotes them.
 
+pub(super) mod body;
 pub(super) mod ca_files;
 pub(in crate::storage) mod certificates;
 pub(super) mod clients;
