@@ -81,7 +81,8 @@ fn damaged_list_is_refused_before_anything_runs() {
 #[test]
 fn utf_16_does_not_run_letter_by_letter_with_null_separators() {
     let sandbox = Sandbox::new();
-    for text in ["S1\nS2\n", "S1\r\nS2", "a.csv", "ab\0cd\0", "да1\nнет2\n", "\u{feff}ab"] {
+    let latin = ["S1\nS2\n", "S1\r\nS2", "a.csv", "ab\0cd\0", "\u{feff}ab"];
+    for text in latin.into_iter().chain(["да1\nнет2\n", "it’s.csv", "Łodz\0Bonn\0"]) {
         for list in [little_endian(text), big_endian(text)] {
             let output = each(&sandbox, &["-0"], &list);
             assert_eq!(output.status.code(), Some(64), "{list:?}");
@@ -95,7 +96,7 @@ fn null_separated_items_keep_every_byte() {
     let sandbox = Sandbox::new();
     let odd = "\u{feff}a\0 \0b\r\0\u{fffd}\0c\x1a".as_bytes();
     assert_ran(&each(&sandbox, &["-0"], odd), &[" ", "b\r", "c\x1a", "\u{feff}a", "\u{fffd}"]);
-    assert_ran(&each(&sandbox, &["-0"], b"a\0b\0c\0\0"), &["a", "b", "c"]);
+    assert_ran(&each(&sandbox, &["-0"], b"a\0b\0_\0\0"), &["_", "a", "b"]);
     assert_ran(&each(&sandbox, &["-0"], b".\0"), &["."]);
 }
 

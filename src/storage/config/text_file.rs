@@ -7,6 +7,9 @@ use std::io::{self, ErrorKind, Read};
 
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
+/// Some Windows programs, such as `copy`, end a text file with this character.
+pub const CTRL_Z: u8 = 0x1A;
+
 /// Returns `source` without its byte order mark, converted to UTF-8 if the mark says UTF-16.
 ///
 /// All other bytes pass through, and the caller must validate them. If the decoder replaced invalid
@@ -42,7 +45,8 @@ pub fn read_unvalidated(source: impl Read, limit: u64) -> io::Result<Vec<u8>> {
 /// # Errors
 /// Fails like [`read_unvalidated`], or with [`ErrorKind::InvalidData`] if a line isn't text.
 pub fn read(source: impl Read, limit: u64) -> io::Result<String> {
-    let bytes = read_unvalidated(source, limit)?;
+    let mut bytes = read_unvalidated(source, limit)?;
+    bytes.pop_if(|byte| *byte == CTRL_Z);
     let mut text = String::with_capacity(bytes.len());
     for (line, number) in bytes.split_inclusive(|byte| *byte == b'\n').zip(1..) {
         match str::from_utf8(line) {
@@ -73,9 +77,12 @@ mod tests {
     #[test]
     fn marked_files_give_the_text_of_a_clean_one() {
         let marked = "\u{feff}Köln\n";
-        for bytes in
-            [marked.into(), utf16(marked, u16::to_le_bytes), utf16(marked, u16::to_be_bytes)]
-        {
+        for bytes in [
+            "Köln\n\x1a".into(),
+            marked.into(),
+            utf16(marked, u16::to_le_bytes),
+            utf16(marked, u16::to_be_bytes),
+        ] {
             assert_eq!(read(&bytes[..], 1024).unwrap(), "Köln\n");
         }
     }

@@ -6,7 +6,7 @@
 use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 
 use leaselock::each::{Items, shorten};
-use leaselock::text_file;
+use leaselock::text_file::{self, CTRL_Z};
 
 use crate::acquire::nested;
 use crate::output::exit::{self, CliError};
@@ -17,8 +17,6 @@ use crate::output::format;
 const MAX_ITEM_BYTES: usize = 100_000;
 /// How much of the list we look at before reading its items.
 const HEAD_BYTES: u64 = 4096;
-/// Some Windows programs, such as `copy`, end a text file with this character.
-const CTRL_Z: u8 = 0x1A;
 
 const UTF_16_HINT: &str = "save the list as UTF-8; if it has one item per line, leave out -0";
 
@@ -171,14 +169,15 @@ fn parse_argument(bytes: Vec<u8>, encoding_hint: &'static str) -> Result<String,
 /// as an item.
 ///
 /// `abc` in UTF-16 has the same bytes as the list `a`, `b`, `c`, which must work. So there has to
-/// be a further sign: punctuation, or a word that ends in a two-byte NUL.
+/// be a further sign: a path's punctuation, or a word that ends in a two-byte NUL. A letter outside
+/// Latin-1 has no NUL beside it, so only most of the pieces are single bytes.
 fn is_split_into_letters(head: &[u8]) -> bool {
-    let items: Vec<_> = head.split(|byte| *byte == 0).filter(|item| !item.is_empty()).collect();
-    let are_letters = items.len() > 1 && items.iter().all(|item| item.len() == 1);
-    let has_punctuation = items.iter().any(|item| !item[0].is_ascii_alphanumeric());
+    let items = head.split(|byte| *byte == 0).filter(|item| !item.is_empty());
+    let (letters, longer): (Vec<_>, Vec<_>) = items.partition(|item| item.len() == 1);
+    let has_punctuation = letters.iter().any(|letter| br"./\:, -".contains(&letter[0]));
     let has_wide_null =
         head.windows(6).any(|bytes| matches!(bytes, [1..=255, 0, 1..=255, 0, 0, 0]));
-    are_letters && (has_punctuation || has_wide_null)
+    letters.len() > longer.len().max(1) && (has_punctuation || has_wide_null)
 }
 
 fn read_error(error: &io::Error) -> CliError {
