@@ -199,7 +199,8 @@ impl Subscriber for Collector {
             "message" => message.insert_str(0, &format!("{value:?}")),
             name => message.push_str(&format!(" {name}={value:?}")),
         });
-        let warning = Warning { message, code: code.to_owned() };
+        let warning =
+            Warning { message: leaselock::text::printable(&message), code: code.to_owned() };
 
         let mut inboxes = inboxes();
         if let Some(own) = inboxes.get_mut(&thread::current().id()) {

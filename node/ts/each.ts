@@ -6,7 +6,7 @@
 import { type Checked, checkBoolean, checkCount, checkName, checkOptions, checkSignal, invalid } from "./arguments.js";
 import { ATTEMPT_OPTIONS, Attempt, type AttemptOptions, type Run } from "./attempt.js";
 import { call, onAbort } from "./call.js";
-import { callAddon, LeaselockError, LostError, register } from "./errors.js";
+import { callAddon, LeaselockError, LostError, register, withoutPrinting } from "./errors.js";
 import { escape as escapeItem } from "./escape.js";
 import { failIfExitDuring } from "./exit.js";
 import { fromJson, type Owner } from "./info.js";
@@ -203,7 +203,7 @@ export class Each {
     const { failures, total } = report;
     const lines = [`${failures.length} of ${total} items of ${JSON.stringify(this.prefix)} have failed:`];
     for (const { item, reason, attempts } of failures.slice(0, NAMED_FAILURES)) {
-      lines.push(native.printable(`  ${JSON.stringify(shorten(String(item)))}: ${reason} (attempts: ${attempts})`));
+      lines.push(`  ${JSON.stringify(shorten(String(item)))}: ${reason} (attempts: ${attempts})`);
     }
     if (failures.length > NAMED_FAILURES) {
       lines.push(`  and ${failures.length - NAMED_FAILURES} more, listed in the error's report property`);
@@ -211,7 +211,8 @@ export class Each {
     if (report.halted) lines.push("no further item was started, because of maxFailures");
 
     const thrown = failures.find((failure) => "error" in failure);
-    return Object.assign(new ItemsFailedError(lines.join("\n")), { report }, thrown && { cause: thrown.error });
+    const error = new ItemsFailedError(lines.map((line) => native.printable(line)).join("\n"));
+    return withoutPrinting("report", Object.assign(error, { report }, thrown && { cause: thrown.error }));
   }
 }
 

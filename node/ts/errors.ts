@@ -161,7 +161,15 @@ export function fromNative(thrown: unknown): LeaselockError {
   const code = kind.replace(/(?:^|_)(.)/g, (_, letter: string) => letter.toUpperCase()) as ErrorCode;
   const errorClass = classes.get(code);
   const error = errorClass ? new errorClass(message) : new LeaselockError(message, code);
-  return Object.assign(error, fromReport(details));
+  return withoutPrinting("holder", Object.assign(error, fromReport(details)));
+}
+
+/**
+ * @internal Hides a property with stored text from `console.log` and from the report of an uncaught error. In a log,
+ * that text could be a command for the CI runner. The message has it in a safe form.
+ */
+export function withoutPrinting<E extends Error>(property: string, error: E): E {
+  return property in error ? Object.defineProperty(error, property, { enumerable: false }) : error;
 }
 
 /** @internal Calls a synchronous addon function, converting anything it throws to a `LeaselockError`. */

@@ -406,3 +406,12 @@ def test_stored_reason_cannot_forge_a_line_of_the_message(store):
     for _ in range(2):
         with pytest.raises(leaselock.ItemsFailed, match=r"'x': .*a forged ##\\\[error]\ufffd"):
             each.run(["x"], fail)
+
+
+def test_item_and_prefix_are_no_commands_in_the_log_or_the_error(store, caplog):
+    with pytest.raises(leaselock.ItemsFailed) as raised:
+        store.each("b ##[error]", max_attempts=1).run(["pr ##[warning]MARK"], lambda item: 1 / 0)
+
+    for text in ("\n".join(caplog.messages), str(raised.value)):
+        assert "MARK" in text
+        assert "##[" not in text

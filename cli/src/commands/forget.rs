@@ -112,7 +112,8 @@ fn refuse_batch(prefix: &str) -> CliError {
     let message =
         format!("{prefix} is a batch, and neither it nor its own records can be forgotten");
     CliError::new(exit::REFUSED, message).hint(format!(
-        "to run all its items again, choose a new prefix; to forget one, name it as {prefix}/ITEM"
+        "to run all its items again, choose a new prefix; to forget one, name it as {}",
+        leaselock::text::operand(&format!("{prefix}/ITEM"))
     ))
 }
 

@@ -68,6 +68,17 @@ fn hint_shows_the_batch() {
 }
 
 #[test]
+fn hint_lists_the_failed_items() {
+    let sandbox = Sandbox::new();
+    let mut each = sandbox.leaselock(&["each", NAMES[1], "--", "false"]);
+    let failed = finish(each.stdin(list(&sandbox, "w\nx\ny\nz\nlast\n")));
+
+    let listed = paste(&sandbox, &failed);
+    assert_code(&listed, 0);
+    assert!(stdout(&listed).contains("/last"), "{listed:?}");
+}
+
+#[test]
 fn hint_protects_the_config_file() {
     let sandbox = Sandbox::new();
     for name in NAMES {

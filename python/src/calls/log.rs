@@ -83,7 +83,7 @@ fn format_event(event: &Event<'_>) -> String {
         "message" => text.insert_str(0, &format!("{value:?}")),
         name => text.push_str(&format!(" {name}={value:?}")),
     });
-    text
+    leaselock::text::printable(&text)
 }
 
 /// Returns the fields of one of a lock's four events, and its name as `lock_event`. Other events

@@ -251,9 +251,10 @@ impl Drop for Hold {
 #[pyfunction]
 pub(crate) fn drop_warning(name: &str) -> String {
     let text = format!(
-        "{name:?} can no longer be released, because the program dropped it while it was held. It \
+        "{} can no longer be released, because the program dropped it while it was held. It \
          stays held until the thread or task that acquired it has ended: use a with block, or \
-         call release()"
+         call release()",
+        crate::values::quoted(name)
     );
     tracing::warn!(target: "leaselock", "{text}");
     text

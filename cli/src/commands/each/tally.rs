@@ -6,7 +6,6 @@ use std::time::Duration;
 use leaselock::each::{Failure, Progress, Report};
 use serde_json::json;
 
-use crate::args::quoted;
 use crate::clock;
 use crate::commands::each::template;
 use crate::commands::each::worker::FromWorker;
@@ -201,7 +200,7 @@ impl Tally {
         }
         lines.push(summary);
         if failures::group(failures).iter().any(|group| group.has_unnamed()) {
-            let folder = quoted(&format!("{prefix}/"));
+            let folder = leaselock::text::operand(&format!("{prefix}/"));
             lines.push(format!("hint: `leaselock ls --failed {folder}` lists them all"));
         }
         // An item that needs quoting would fail again, until the command is changed.
