@@ -7,7 +7,7 @@
 // renewed. It can only compute a lease's age from the store's current time and the record's
 // Last-Modified time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
@@ -177,7 +177,7 @@ pub struct HolderInfo {
     /// The id of the holder's queue ticket, if the holder is still renewing that ticket instead of
     /// a lease in this record.
     ///
-    /// In that case, the times below aren't updated after the acquisition.
+    /// In that case, the timestamps below aren't updated after the acquisition.
     pub ticket: Option<HolderId>,
     /// How long the lease lasts after each renewal.
     #[serde(rename = "ttl_ms", serialize_with = "ms")]
@@ -452,12 +452,26 @@ impl LockInfo {
         &self.history[first..]
     }
 
-    /// Fills in `waiters` from a `listing` of the queue. Also sets the state to `Expired` if every
-    /// holder in `record` depends on a ticket that it has stopped renewing.
+    /// Fills in `waiters` from a `listing` of the queue, and the time left for holders under a
+    /// ticket. Also sets the state to `Expired` if every holder in `record` depends on a ticket
+    /// that it has stopped renewing.
     #[doc(hidden)]
     pub fn add_queue(&mut self, record: &Record, listing: &Listing) {
         let waiting = listing.waiting().iter().filter(|listed| !listed.ticket.has_priority());
         self.waiters = waiting.map(|listed| WaiterInfo::from_ticket(&listed.ticket)).collect();
+
+        let time_left: BTreeMap<_, _> = listing
+            .all()
+            .filter_map(|listed| {
+                Some((listed.ticket.id, listed.ticket.ttl.saturating_sub(listed.age?)))
+            })
+            .collect();
+        for holder in &mut self.holders {
+            if let Some(&of_ticket) = holder.ticket.and_then(|id| time_left.get(&id)) {
+                // A broken entry has a deadline of its own too, and ends with the earlier one.
+                holder.remaining = Some(holder.remaining.unwrap_or(of_ticket).min(of_ticket));
+            }
+        }
 
         let expired = listing.all().filter(|listed| listed.looks_dead(record));
         let expired: BTreeSet<_> = expired.map(|listed| listed.ticket.id).collect();

@@ -37,8 +37,9 @@ impl Row {
             row.holder = format::owner(&holder.owner);
             // Omit the time left in two cases. An expired lease has none by the store's clock,
             // whatever the holder's own timestamps say. A lease under a ticket ends when the ticket
-            // does, and we haven't read the ticket.
-            if info.state != LockState::Expired && holder.ticket.is_none() {
+            // does, which is unknown unless the queue could be listed.
+            let is_known = holder.ticket.is_none() || holder.remaining.is_some();
+            if info.state != LockState::Expired && is_known {
                 row.left = format::duration(format::time_left(holder));
             }
         } else if let (LockState::Done, Some(done)) = (info.state, &info.done) {
