@@ -187,8 +187,7 @@ fn format_period_boundary(period: &PeriodInfo, time: SystemTime) -> String {
     }
 }
 
-/// Formats the block for one holder. It ends with the time left on the lease, if that can be worked
-/// out from the entry alone.
+/// Formats the block for one holder. It ends with the time left on the lease, if that is known.
 fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
     let mut lines = vec![field("holder", &format::owner(&holder.owner))];
     if let Some(note) = &holder.owner.note {
@@ -216,9 +215,10 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
 
     let ttl = field("  ttl", &humantime::format_duration(holder.ttl).to_string());
     if let Some(ticket) = holder.ticket {
-        // Renewals go to the ticket, which we haven't read. The entry's timestamps date from the
-        // acquisition, so they would make a healthy holder seem to have no time left.
+        // Renewals go to the ticket. The entry's timestamps date from the acquisition, so they
+        // would make a healthy holder seem to have no time left.
         lines.extend([field("  ticket", &ticket.to_string()), ttl]);
+        lines.extend(holder.remaining.map(|left| field("  left", &format::duration(left))));
         return lines;
     }
     let renewed = format!("{}, {} times", time_and_age(holder.renewed_at), holder.renewals);
