@@ -12,16 +12,22 @@
 //! A matching name doesn't prove a deadlock: the outer lock may be in another store, or its lease
 //! may have been lost. So we read the record and look for a holder with the same fencing token.
 //! This check can only stop a process from waiting. It never grants a lock.
+//!
+//! A nested command also tells `status` which locks it's waiting for.
 
+use std::convert::Infallible;
 use std::env;
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use leaselock::HeldLock;
+use futures::future::{join_all, pending};
 use leaselock::inspect::{HolderInfo, LockInfo, LockState, Mode};
+use leaselock::{HeldLock, Store, status};
 
 use crate::acquire::guard::Tokens;
 use crate::acquire::request::{AcquireRequest, LockMode, Records};
+use crate::clock;
 use crate::output::{exit, format};
 
 /// The variable that lists the outer commands' locks, one `NAME=TOKEN` per line.
@@ -43,6 +49,28 @@ pub(crate) fn outer_locks() -> Vec<HeldLock> {
     let mut values = values_from_ancestors(HELD);
     values.extend(env::var(HELD));
     HeldLock::from_lines(&values.join("\n"))
+}
+
+/// Tells `status` that the outer scheduled job is waiting for `request`, until the future is
+/// dropped.
+pub(crate) async fn announce_wait(stores: &[Store], request: &AcquireRequest) -> Infallible {
+    // Most acquisitions are quicker than this, and shouldn't cost extra requests.
+    const DELAY: Duration = Duration::from_secs(2);
+    clock::sleep(DELAY).await;
+
+    let mut outer = outer_locks();
+    outer.sort_by_key(|held| (held.name.clone(), held.token));
+    outer.dedup();
+    let locks: Vec<_> = request.names().into_iter().map(str::to_owned).collect();
+
+    let mut announcements = Vec::new();
+    for store in stores {
+        for held in &outer {
+            announcements.push(status::announce_wait(store, held.clone(), locks.clone()));
+        }
+    }
+    join_all(announcements).await;
+    pending().await
 }
 
 /// Returns whether an outer `--once` may treat our exit code 0 as success. That no longer applies

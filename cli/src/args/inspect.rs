@@ -39,7 +39,8 @@ pub(crate) struct LsArgs {
     /// List queued waiters and who blocks them
     ///
     /// Without --fair, a waiter for a plain lock may take half its TTL to join the queue. The list
-    /// does not include waiters for a --once key or a quorum lock, or `elect` standbys.
+    /// does not include waiters for a --once key or a quorum lock, or `elect` standbys. A waiter
+    /// that runs inside a scheduled job is shown with that job's name.
     #[arg(long, conflicts_with_all = ["all", "once", "failed", "since", "names"])]
     pub(crate) waiters: bool,
     /// Print a JSON line per lock, including free locks
@@ -99,7 +100,19 @@ pub(crate) struct StatusArgs {
     /// name does not count as a success.
     #[arg(long, value_name = "DUR", value_parser = duration, requires = "names")]
     pub(crate) succeeded_within: Option<Duration>,
-    /// Print a line of JSON for each job
+    /// Check that LOCK is not held for longer than DUR
+    ///
+    /// Repeat this option for several locks. With this option or --has-leader, only the jobs that
+    /// you name are checked. Pass '' as the NAME to check all jobs too.
+    #[arg(long, value_name = "LOCK=DUR", value_parser = lock_and_limit)]
+    pub(crate) held_at_most: Vec<(String, Duration)>,
+    /// Check that ELECTION has a leader
+    ///
+    /// Repeat this option for several elections. An election briefly has no leader whenever the
+    /// leader changes.
+    #[arg(long, value_name = "ELECTION")]
+    pub(crate) has_leader: Vec<String>,
+    /// Print a line of JSON for each job and lock
     #[arg(long)]
     pub(crate) json: bool,
     /// Print an HTML page with a timeline of the runs
@@ -110,4 +123,19 @@ pub(crate) struct StatusArgs {
     /// With this option, the exit code is 0 as long as the store could be read.
     #[arg(long, conflicts_with_all = ["json", "html"])]
     pub(crate) prometheus: bool,
+}
+
+impl StatusArgs {
+    /// Returns false if the options name only locks.
+    pub(crate) fn checks_jobs(&self) -> bool {
+        !self.names.is_empty() || (self.held_at_most.is_empty() && self.has_leader.is_empty())
+    }
+}
+
+fn lock_and_limit(text: &str) -> Result<(String, Duration), String> {
+    // Split at the last `=`, because a name may contain one but a duration can't.
+    let Some((lock, limit)) = text.rsplit_once('=') else {
+        return Err("expected LOCK=DUR, such as tables/orders=2h".to_owned());
+    };
+    Ok((lock.to_owned(), duration(limit)?))
 }

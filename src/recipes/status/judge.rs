@@ -93,6 +93,7 @@ pub(super) fn by_age(info: &LockInfo, within: Duration, now: SystemTime) -> JobS
     let periods = info.period.as_ref().and_then(|recorded| Periods::new(info, recorded, None).ok());
     if let Some(periods) = &periods {
         verdict.periods = periods.latest(now).unwrap_or_default();
+        verdict.next_due_at = shown_next_due(info, periods, verdict.succeeded_at, now).ok();
     }
 
     let activity = Activity::of(info);
@@ -147,7 +148,9 @@ fn by_periods(
     // future, which would count for every firing until then.
     let succeeded_at =
         verdict.last_success.as_ref().map(|success| end_for_periods(success, recorded));
-    let next_due = periods.next_due(succeeded_at.filter(|&at| between(now, at) <= USUAL_SKEW))?;
+    let succeeded_at = succeeded_at.filter(|&at| between(now, at) <= USUAL_SKEW);
+    let next_due = periods.next_due(succeeded_at)?;
+    verdict.next_due_at = shown_next_due(info, &periods, succeeded_at, now).ok();
 
     // A running job has until the end of its period. Otherwise the deadline is for starting the
     // next run.
@@ -199,6 +202,17 @@ fn by_periods(
     Ok(verdict)
 }
 
+/// Returns the next due time to show, which assumes that a run in progress is about to succeed.
+fn shown_next_due(
+    info: &LockInfo,
+    periods: &Periods<'_>,
+    succeeded_at: Option<SystemTime>,
+    now: SystemTime,
+) -> Result<SystemTime> {
+    let is_running = matches!(Activity::of(info), Activity::Running(_));
+    periods.next_due(if is_running { Some(now) } else { succeeded_at })
+}
+
 /// Returns the end time of `success` to use when deciding which firing is due next.
 ///
 /// A host timestamp earlier than the store's means that the host's clock is behind or that the
@@ -242,6 +256,7 @@ fn base_status(info: &LockInfo, now: SystemTime) -> JobStatus {
         history: info.history.clone(),
         holders: info.holders.clone(),
         warning: success.and_then(describe_wrong_clock),
+        judged_at: Some(now),
         ..JobStatus::default()
     }
 }
@@ -275,7 +290,7 @@ impl<'a> Activity<'a> {
 }
 
 /// Returns the time from `earlier` to `later`, or zero if `later` is actually earlier.
-fn between(earlier: SystemTime, later: SystemTime) -> Duration {
+pub(super) fn between(earlier: SystemTime, later: SystemTime) -> Duration {
     later.duration_since(earlier).unwrap_or_default()
 }
 
@@ -322,7 +337,7 @@ fn host_name(owner: &Owner) -> &str {
 }
 
 /// Formats a duration like `4m 54s` or `26h 3m`.
-fn describe_duration(time: Duration) -> String {
+pub(super) fn describe_duration(time: Duration) -> String {
     let rounded = match time.as_secs() {
         0 => Duration::from_millis(time.subsec_millis().into()),
         seconds @ ..3600 => Duration::from_secs(seconds),

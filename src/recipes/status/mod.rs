@@ -5,26 +5,34 @@
 //! Instead, calls to a scheduled job write a *marker*: the key `=jobs/NAME`. We list only the
 //! markers, and evaluate each job from its own record.
 
+mod holds;
 mod judge;
+mod locks;
+mod markers;
 mod periods;
 mod verdict;
+mod waits;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::{BoxFuture, FutureExt, try_join};
 use futures::{StreamExt, TryStreamExt, stream};
-use leaselock::inspect::{Kind, LockInfo, LockState};
+use leaselock::inspect::{Kind, ListedName, LockInfo, LockState};
 use leaselock::once::{Forget, JOBS_FOLDER};
 use leaselock::{Error, ErrorKind, Result, Store};
 
 use crate::recipes::each::Each;
 use crate::recipes::output::Output;
 use crate::recipes::readable::inspect_readable;
+use crate::recipes::status::locks::LockChecks;
+use crate::recipes::status::markers::{is_marked, marker_of};
 pub use crate::recipes::status::verdict::{
-    Health, JobStatus, Overview, PeriodOutcome, PeriodVerdict,
+    Health, JobStatus, LockHealth, LockStatus, Overview, PeriodOutcome, PeriodVerdict, Wait,
 };
+#[doc(hidden)]
+pub use crate::recipes::status::waits::{announce_wait, jobs_of_waiters};
 
 /// The maximum number of jobs to read concurrently.
 const CONCURRENT_JOBS: usize = 64;
@@ -37,6 +45,13 @@ pub struct StatusQuery {
     names: Vec<String>,
     grace: Option<Duration>,
     succeeded_within: Option<Duration>,
+    locks: LockChecks,
+}
+
+/// What a listing of the markers led to.
+struct Found {
+    jobs: Vec<JobStatus>,
+    wait_records: Vec<ListedName>,
 }
 
 impl fmt::Debug for StatusQuery {
@@ -47,7 +62,8 @@ impl fmt::Debug for StatusQuery {
 
 impl StatusQuery {
     pub(crate) fn new(store: Store) -> Self {
-        Self { store, names: Vec::new(), grace: None, succeeded_within: None }
+        let locks = LockChecks::default();
+        Self { store, names: Vec::new(), grace: None, succeeded_within: None, locks }
     }
 
     /// Limits the query to these jobs.
@@ -87,7 +103,27 @@ impl StatusQuery {
         self
     }
 
-    /// Evaluates the jobs, without writing anything.
+    /// Checks that no current holder of `lock` has held it for longer than `limit`.
+    ///
+    /// Call this once for each lock. The results are in [`Overview::locks`]. A lock without a
+    /// record needs attention too, because its name may be mistyped.
+    ///
+    /// A query that checks locks covers only the jobs that you [name](Self::of). The empty name
+    /// matches all jobs.
+    pub fn held_at_most(mut self, lock: impl Into<String>, limit: Duration) -> Self {
+        self.locks.limits.insert(lock.into(), limit);
+        self
+    }
+
+    /// Checks that `election` has a leader. It briefly has none whenever the leader changes.
+    ///
+    /// Otherwise this works like [`held_at_most`](Self::held_at_most).
+    pub fn has_leader(mut self, election: impl Into<String>) -> Self {
+        self.locks.elections.insert(election.into());
+        self
+    }
+
+    /// Evaluates the jobs and locks, without writing anything.
     ///
     /// This lists the scheduled jobs, once per name if you gave names, and reads a few records per
     /// job. Other keys in the store don't add any requests.
@@ -97,18 +133,31 @@ impl StatusQuery {
     /// [`Overview::is_ok`] for those cases.
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions) if:
     ///   - a named job needs [`succeeded_within`](Self::succeeded_within), but it isn't set;
-    ///   - `succeeded_within` is zero, or is used with a prefix; or
+    ///   - `succeeded_within` is zero, or is used with a prefix;
+    ///   - the limit of [`held_at_most`](Self::held_at_most) is zero; or
     ///   - a name refers to a batch. Use [`Each::inspect`] for batches.
     /// - [`InvalidName`](ErrorKind::InvalidName), or a storage error.
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub async fn read(&self) -> Result<Overview> {
-        self.boxed_judge_all().await
+        self.boxed_read().await
     }
 
-    fn boxed_judge_all(&self) -> BoxFuture<'_, Result<Overview>> {
-        self.judge_all().boxed()
+    fn boxed_read(&self) -> BoxFuture<'_, Result<Overview>> {
+        self.judge_jobs_and_locks().boxed()
+    }
+
+    async fn judge_jobs_and_locks(&self) -> Result<Overview> {
+        let jobs = async {
+            if self.names.is_empty() && self.succeeded_within.is_none() && !self.locks.is_empty() {
+                return Ok(Overview { is_ok: true, jobs: Vec::new(), locks: Vec::new() });
+            }
+            self.judge_all().await
+        };
+        let (of_jobs, locks) = try_join(jobs, self.locks.judge(&self.store)).await?;
+        let is_ok = of_jobs.is_ok && locks.iter().all(|lock| lock.is_ok);
+        Ok(Overview { is_ok, jobs: of_jobs.jobs, locks })
     }
 
     async fn judge_all(&self) -> Result<Overview> {
@@ -117,6 +166,7 @@ impl StatusQuery {
         self.check_age(names)?;
 
         let mut jobs = BTreeMap::new();
+        let mut wait_records = Vec::new();
         for name in names {
             let mut found = Vec::new();
             if !is_prefix(name) {
@@ -124,7 +174,9 @@ impl StatusQuery {
             }
             if self.succeeded_within.is_none() {
                 let folder = if is_prefix(name) { name.clone() } else { format!("{name}/") };
-                found.extend(self.judge_folder(&folder).await?);
+                let listed = self.judge_folder(&folder).await?;
+                found.extend(listed.jobs);
+                wait_records.extend(listed.wait_records);
             }
             if found.is_empty() && !name.is_empty() {
                 self.refuse_batch(name).await?;
@@ -134,10 +186,12 @@ impl StatusQuery {
         }
 
         let mut jobs: Vec<_> = jobs.into_values().collect();
+        let listed = self.succeeded_within.is_none().then_some(wait_records.as_slice());
+        waits::add_to(&mut jobs, &self.store, listed).await;
         jobs.sort_by_key(rank);
         // Finding no jobs is a problem, or a monitor with a mistyped store URL would never alert.
         let is_ok = !jobs.is_empty() && jobs.iter().all(|job| job.is_ok);
-        Ok(Overview { is_ok, jobs })
+        Ok(Overview { is_ok, jobs, locks: Vec::new() })
     }
 
     fn check_age(&self, names: &[String]) -> Result<()> {
@@ -193,14 +247,17 @@ impl StatusQuery {
         let message =
             format!("{:?} has no schedule, so `status` cannot tell whether it is late", info.name);
         let hint = "set the maximum age of its last success in the option succeeded_within \
-                    (--succeeded-within in the CLI)";
+                    (--succeeded-within in the CLI); for a lock or an election, use held_at_most \
+                    or has_leader";
         Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(hint))
     }
 
-    async fn judge_folder(&self, folder: &str) -> Result<Vec<JobStatus>> {
-        let markers = self.store.listing(marker_of(folder)).names();
-        let names = markers.map_ok(|marker| marker.name[JOBS_FOLDER.len()..].to_owned());
-        let found: Vec<_> = names.try_collect().await?;
+    async fn judge_folder(&self, folder: &str) -> Result<Found> {
+        let listed: Vec<_> = self.store.listing(marker_of(folder)).names().try_collect().await?;
+        let (wait_records, markers): (Vec<_>, Vec<_>) =
+            listed.into_iter().partition(|record| waits::job_of(&record.name).is_some());
+        let found: Vec<_> =
+            markers.iter().map(|marker| marker.name[JOBS_FOLDER.len()..].to_owned()).collect();
 
         let judge = |name: String| {
             let status = self.clone();
@@ -208,7 +265,7 @@ impl StatusQuery {
         };
         let verdicts: Vec<_> =
             stream::iter(found).map(judge).buffered(CONCURRENT_JOBS).boxed().try_collect().await?;
-        Ok(verdicts.into_iter().flatten().collect())
+        Ok(Found { jobs: verdicts.into_iter().flatten().collect(), wait_records })
     }
 
     /// Returns the status of a job whose marker was listed, or `None` if the job is retired.
@@ -284,18 +341,4 @@ fn rank(job: &JobStatus) -> u8 {
 
 fn is_prefix(name: &str) -> bool {
     name.is_empty() || name.ends_with('/')
-}
-
-fn marker_of(name: &str) -> String {
-    format!("{JOBS_FOLDER}{name}")
-}
-
-/// Whether `name` is a scheduled job that hasn't been retired.
-async fn is_marked(store: &Store, name: &str) -> Result<bool> {
-    match inspect_readable(&store.lock(marker_of(name))).await {
-        Ok(marker) => Ok(marker.done.is_some()),
-        // The name is too long to have a marker.
-        Err(error) if error.kind() == ErrorKind::InvalidName => Ok(false),
-        Err(error) => Err(error),
-    }
 }

@@ -13,13 +13,15 @@ use crate::recipes::json::{ms, rfc3339_or_null};
 #[non_exhaustive]
 #[must_use = "`is_ok` says whether a job needs attention"]
 pub struct Overview {
-    /// Whether at least one job was found and none needs attention. Finding no jobs may mean that
-    /// the store URL is wrong, or that the scheduler has never worked.
+    /// Whether no job or lock needs attention, and a query for jobs found at least one. Finding no
+    /// jobs may mean that the store URL is wrong, or that the scheduler has never worked.
     #[serde(rename = "ok")]
     pub is_ok: bool,
     /// The jobs that need attention, followed by those that are running or paused, and then the
     /// rest. Each group is sorted by name.
     pub jobs: Vec<JobStatus>,
+    /// The locks and elections that the query named, starting with those that need attention.
+    pub locks: Vec<LockStatus>,
 }
 
 /// The status of one job: its health, holders and recent runs.
@@ -46,6 +48,10 @@ pub struct JobStatus {
     pub state: LockState,
     /// The job's schedule, followed by its time zone unless that is UTC.
     pub schedule: Option<String>,
+    /// The earliest firing time that still needs a run, not counting a run in progress. It's in the
+    /// past if the job is late or failing.
+    #[serde(serialize_with = "rfc3339_or_null")]
+    pub next_due_at: Option<SystemTime>,
     /// The schedule's most recent periods, oldest first. There are at most eight.
     pub periods: Vec<PeriodVerdict>,
     /// How old the last success may get before the job needs attention.
@@ -71,6 +77,92 @@ pub struct JobStatus {
     pub holders: Vec<HolderInfo>,
     /// A warning if the last success came from a host with a wrong clock, or the record was copied.
     pub warning: Option<String>,
+    /// The locks that a scheduled job is waiting for, through nested `leaselock` commands.
+    ///
+    /// A wait appears after about two seconds, and doesn't affect the job's health. If the waiting
+    /// command is killed with SIGKILL and the job goes on, the wait remains for about 15 seconds.
+    /// With [`succeeded_within`](super::StatusQuery::succeeded_within), only a job that needs
+    /// attention is checked for waits.
+    pub waiting_for: Vec<Wait>,
+    /// The time used as "now" to evaluate the job.
+    #[serde(skip)]
+    pub(super) judged_at: Option<SystemTime>,
+}
+
+/// A lock that a job is waiting for.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Wait {
+    /// The name of the lock or key.
+    pub name: String,
+    /// When the job reported the wait, by its host's clock.
+    #[serde(serialize_with = "rfc3339_or_null")]
+    pub since: SystemTime,
+    /// A human-readable description of the holders, which may contain control characters.
+    pub why: String,
+    /// The age of the longest hold.
+    #[serde(rename = "held_ms", serialize_with = "ms")]
+    pub held_for: Duration,
+    /// The lock's live holders, longest hold first. There is at least one.
+    pub holders: Vec<HolderInfo>,
+}
+
+/// The status of a lock or an election that the query named.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct LockStatus {
+    /// The name of the lock or election.
+    pub name: String,
+    /// True unless the lock needs attention.
+    #[serde(rename = "ok")]
+    pub is_ok: bool,
+    /// A one-word summary of the lock's health.
+    pub health: LockHealth,
+    /// A human-readable reason, which may contain control characters. A free lock has none.
+    pub why: Option<String>,
+    /// The state of the lock's record.
+    pub state: LockState,
+    /// The age of the longest hold, or `None` if there is no live holder.
+    #[serde(rename = "held_ms", serialize_with = "ms")]
+    pub held_for: Option<Duration>,
+    /// The longest acceptable hold, or `None` for an election.
+    #[serde(rename = "held_at_most_ms", serialize_with = "ms")]
+    pub held_at_most: Option<Duration>,
+    /// The lock's live holders, longest hold first.
+    pub holders: Vec<HolderInfo>,
+}
+
+/// The health of a lock or an election. All variants except `Free` and `Held` need attention.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum LockHealth {
+    /// The lock has no live holder.
+    Free,
+    /// The lock is held within its limit, or the election has a leader.
+    Held,
+    /// The lock has been held for longer than its limit.
+    Overdue,
+    /// The election has no leader.
+    Leaderless,
+    /// The lock has never been used, or its record was deleted.
+    #[default]
+    Absent,
+    /// The lock's record is unreadable.
+    Unreadable,
+}
+
+impl fmt::Display for LockHealth {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Free => "free",
+            Self::Held => "held",
+            Self::Overdue => "overdue",
+            Self::Leaderless => "leaderless",
+            Self::Absent => "absent",
+            Self::Unreadable => "unreadable",
+        })
+    }
 }
 
 /// The health of a job, such as late or failing.

@@ -1,11 +1,11 @@
-//! `leaselock status`: shows the health of jobs, as assessed by the library, and fails if any needs
-//! attention. `leaselock retire` removes a job from that list.
+//! `leaselock status`: shows the health of jobs and locks, as assessed by the library, and fails if
+//! any needs attention. `leaselock retire` removes a job from that list.
 
 mod page;
 mod prometheus;
 mod table;
 
-use leaselock::status::{Health, Overview};
+use leaselock::status::{Health, LockHealth, Overview};
 use leaselock::{ErrorKind, Store};
 
 use crate::args::{GlobalArgs, RetireArgs, StatusArgs};
@@ -21,10 +21,10 @@ pub(crate) async fn status(global: &GlobalArgs, args: &StatusArgs) -> Result<u8,
     let answer = read(&store, args).await;
     check_no_name_is_a_file(args, answer.as_ref())?;
     let overview = answer?;
-    print_remarks(&overview, &store);
+    print_remarks(&overview, &store, args);
 
     if args.prometheus {
-        stdout::print_exact(&prometheus::render(&overview, store.url(), &args.names, asked_at))?;
+        stdout::print_exact(&prometheus::render(&overview, store.url(), args, asked_at))?;
         // The alert rules decide whether the jobs are healthy. The exit code only tells the caller
         // whether to publish this output.
         return Ok(0);
@@ -33,18 +33,17 @@ pub(crate) async fn status(global: &GlobalArgs, args: &StatusArgs) -> Result<u8,
         for job in &overview.jobs {
             stdout::print_json_line(job)?;
         }
+        for lock in &overview.locks {
+            stdout::print_json_line(lock)?;
+        }
     } else if args.html {
         stdout::print_exact(&page::render(
             &overview,
             store.url(),
             store.clock().now().wall.into(),
         ))?;
-    } else {
-        // `--quiet` hides healthy jobs, so that cron only sends mail if something is wrong.
-        let shown: Vec<_> = overview.jobs.iter().filter(|it| !it.is_ok || !global.quiet).collect();
-        if !shown.is_empty() {
-            stdout::print(&table::render(&shown, overview.jobs.len()))?;
-        }
+    } else if let Some(table) = table::render(&overview, global.quiet) {
+        stdout::print(&table)?;
     }
     Ok(if overview.is_ok { 0 } else { exit::LATE })
 }
@@ -102,20 +101,28 @@ async fn read(store: &Store, args: &StatusArgs) -> Result<Overview, CliError> {
     if let Some(age) = args.succeeded_within {
         question = question.succeeded_within(age);
     }
+    for (lock, limit) in &args.held_at_most {
+        question = question.held_at_most(lock, *limit);
+    }
+    for election in &args.has_leader {
+        question = question.has_leader(election);
+    }
     Ok(question.read().await?)
 }
 
-fn print_remarks(overview: &Overview, store: &Store) {
+fn print_remarks(overview: &Overview, store: &Store, args: &StatusArgs) {
     for job in &overview.jobs {
         if let Some(warning) = &job.warning {
             format::print_status(&format::printable(&format!("{}: {warning}", job.name)));
         }
     }
     // Name the store, because the wrong store looks exactly like one in which no job has started.
-    if overview.jobs.is_empty() {
+    if overview.jobs.is_empty() && args.checks_jobs() {
         let advice = "check the store URL, and that a job has been started with --once-per";
         format::print_status(&format!("no scheduled job is listed in {}; {advice}", store.url()));
-    } else if overview.jobs.iter().any(|job| job.health == Health::Absent) {
+    } else if overview.jobs.iter().any(|job| job.health == Health::Absent)
+        || overview.locks.iter().any(|lock| lock.health == LockHealth::Absent)
+    {
         format::print_status(&format!("the store is {}", store.url()));
     }
 }

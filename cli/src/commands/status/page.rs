@@ -1,5 +1,5 @@
-//! `status --html`: a self-contained page with the status table and a timeline. It has no scripts
-//! and loads no resources.
+//! `status --html`: a self-contained page with the status table and a timeline. It loads no
+//! resources, and its only script reveals a warning once the page is old.
 //!
 //! Any client of the store can write names, hosts and output, so all of them go through [`escape`].
 
@@ -7,12 +7,19 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use leaselock::inspect::{EndReason, Kind, LockState};
-use leaselock::status::{JobStatus, Overview};
+use leaselock::status::{JobStatus, LockHealth, Overview, PeriodOutcome};
 
 use crate::commands::status::table;
 use crate::output::format::{self, rfc3339};
 
 const STYLE: &str = include_str!("page.css");
+const SCRIPT: &str = include_str!("page.js");
+/// Lets [`SCRIPT`] run, and no other script. After changing it, update this with the output of
+/// `openssl dgst -sha256 -binary page.js | base64`.
+const SCRIPT_HASH: &str = "SyyEkZ97QYMHM2NwBEz5LFcIfSqBsUr5KWhQClNxgJg=";
+
+/// The age at which the page warns that it's old. The alert `LeaselockStatusStale` uses the same.
+const MAX_AGE: Duration = Duration::from_secs(20 * 60);
 
 /// The timeline has a grid line at each quarter. Must match the style sheet.
 const TICKS: u32 = 4;
@@ -34,11 +41,11 @@ struct Window {
 }
 
 pub(super) fn render(overview: &Overview, store: &str, now: SystemTime) -> String {
-    let needing_attention = overview.jobs.iter().filter(|job| !job.is_ok).count();
-    let tally = table::tally(needing_attention, overview.jobs.len());
-    let (store, time, legend) = (escape(store), rfc3339(now), escape(table::LEGEND));
-    let rows: String = overview.jobs.iter().map(row).collect();
-    let timeline = timeline(&overview.jobs, now);
+    let tally = table::tally(overview);
+    let (store, time, old_from) = (escape(store), rfc3339(now), rfc3339(now + MAX_AGE));
+    let minutes = MAX_AGE.as_secs() / 60;
+    let (jobs, locks) = (job_table(&overview.jobs), lock_table(overview));
+    let runs = runs(&overview.jobs, now);
 
     // If we ever missed escaping a string, the Content Security Policy would stop it from running a
     // script or loading anything.
@@ -46,34 +53,120 @@ pub(super) fn render(overview: &Overview, store: &str, now: SystemTime) -> Strin
         r#"<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
-<meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'">
+<meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'; script-src 'sha256-{SCRIPT_HASH}'">
 <meta name="viewport" content="width=device-width">
 <title>{tally}</title>
 <style>
 {STYLE}</style>
 <h1>{tally}</h1>
 <p>{store} at {time}</p>
-<table>
-<thead><tr><th>Job<th>State<th>Periods<th>Last success<th>Why</thead>
-{rows}</table>
-<p>{legend}</p>
-<h2>Runs, by job and host</h2>
-<p>This page monitors jobs, not hosts: a host that stops running them is just missing here.<br>
-Times are in UTC. The bar of a run that died ends where another host noticed that.<br>
-<i class="succeeded"></i>&nbsp;succeeded <i class="failed"></i>&nbsp;failed <i class="died"></i>&nbsp;died
-<i class="running"></i>&nbsp;running <i class="paused"></i>&nbsp;paused</p>
-{timeline}</html>"#
+<p id="old" role="alert" data-from="{old_from}" hidden>This page is over {minutes} minutes old.
+If reloading doesn't help, check the job that writes it.</p>
+{jobs}{locks}{runs}<script>{SCRIPT}</script>
+</html>"#
     )
 }
 
-fn row(job: &JobStatus) -> String {
-    let [name, state, strip, age, why] = table::cells(job).map(|cell| escape(&cell));
-    let class = if job.is_ok { "fine" } else { "attention" };
+fn job_table(jobs: &[JobStatus]) -> String {
+    if jobs.is_empty() {
+        return String::new();
+    }
+    let rows: String = jobs.iter().map(job_row).collect();
+    let legend = [
+        (PeriodOutcome::Succeeded, "succeeded"),
+        (PeriodOutcome::Failed, "failed"),
+        (PeriodOutcome::Running, "running"),
+        (PeriodOutcome::Missed, "not run"),
+    ];
+    let legend = legend.map(|(outcome, word)| format!("{}&nbsp;{word}", period_cell(outcome)));
+    let legend = legend.join(" ");
+    format!(
+        r#"<table id="jobs">
+<thead><tr><th>Job<th>State<th>Periods<th>Last success<th>Next due (UTC)<th>Why</thead>
+{rows}</table>
+<p class="strip">{legend}</p>
+"#
+    )
+}
+
+fn job_row(job: &JobStatus) -> String {
+    let [name, state, _, age, why] = table::cells(job).map(|cell| escape(&cell));
+    let class = row_class(job.is_ok);
+    let strip: String = job.periods.iter().map(|period| period_cell(period.outcome)).collect();
+    let due = job.next_due_at.map_or("-".to_owned(), |time| rfc3339(time).replace('T', " "));
+    let due = due.trim_end_matches('Z');
+    let schedule = escape(job.schedule.as_deref().unwrap_or_default());
     let output = job.output.as_deref().map(|text| format!("<pre>{}</pre>", output_tail(text)));
     let output = output.unwrap_or_default();
     format!(
-        r#"<tr class="{class}"><td class="name">{name}<td class="state">{state}<td class="strip">{strip}<td class="age">{age}<td class="why">{why}{output}
+        r#"<tr class="{class}"><td class="name">{name}<td class="state {state}">{state}<td class="strip">{strip}<td class="age">{age}<td class="due"><time>{due}</time> <small class="schedule">{schedule}</small><td class="why">{why}{output}
 "#
+    )
+}
+
+fn period_cell(outcome: PeriodOutcome) -> String {
+    let class = match outcome {
+        PeriodOutcome::Succeeded => "succeeded",
+        PeriodOutcome::Failed => "failed",
+        PeriodOutcome::Running => "running",
+        _ => "missed",
+    };
+    format!(r#"<i class="{class}">{}</i>"#, escape(&table::symbol(outcome).to_string()))
+}
+
+/// Renders the locks that were checked, followed by the other locks that jobs are waiting for.
+fn lock_table(overview: &Overview) -> String {
+    let mut blocked_jobs: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut unchecked = BTreeMap::new();
+    for job in &overview.jobs {
+        for wait in &job.waiting_for {
+            blocked_jobs.entry(&wait.name).or_default().push(&job.name);
+            if !overview.locks.iter().any(|lock| lock.name == wait.name) {
+                let cells = [wait.name.clone(), LockHealth::Held.to_string(), wait.why.clone()];
+                unchecked.insert(&wait.name, (true, cells));
+            }
+        }
+    }
+
+    let checked = overview.locks.iter().map(|lock| (lock.is_ok, table::lock_cells(lock)));
+    let mut rows = String::new();
+    for (is_ok, cells) in checked.chain(unchecked.into_values()) {
+        let blocks = blocked_jobs.get(cells[0].as_str()).map(|jobs| escape(&jobs.join(", ")));
+        let (class, blocks) = (row_class(is_ok), blocks.unwrap_or_default());
+        let [name, state, why] = cells.map(|cell| escape(&cell));
+        rows += &format!(
+            r#"<tr class="{class}"><td class="name">{name}<td class="state {state}">{state}<td class="blocks">{blocks}<td class="why">{why}
+"#
+        );
+    }
+    if rows.is_empty() {
+        return rows;
+    }
+    format!(
+        r#"<h2>Locks</h2>
+<table id="locks">
+<thead><tr><th>Lock<th>State<th>Blocks<th>Why</thead>
+{rows}</table>
+"#
+    )
+}
+
+fn row_class(is_ok: bool) -> &'static str {
+    if is_ok { "fine" } else { "attention" }
+}
+
+fn runs(jobs: &[JobStatus], now: SystemTime) -> String {
+    if jobs.is_empty() {
+        return String::new();
+    }
+    let timeline = timeline(jobs, now);
+    format!(
+        r#"<h2>Runs, by job and host</h2>
+<p>This page monitors jobs, not hosts: a host that stops running them is just missing here.<br>
+Times are in UTC. The bar of a run that died ends where another host noticed that.<br>
+<i class="succeeded"></i>&nbsp;succeeded <i class="failed"></i>&nbsp;failed <i class="died"></i>&nbsp;died
+<i class="running"></i>&nbsp;running <i class="waiting"></i>&nbsp;waiting <i class="paused"></i>&nbsp;paused</p>
+{timeline}"#
     )
 }
 
@@ -138,8 +231,12 @@ fn bars_by_host(job: &JobStatus, now: SystemTime) -> BTreeMap<String, Vec<Bar>> 
             LockState::Expired => ("died", holder.expires_at),
             _ => ("running", now),
         };
-        let bar = Bar { from: holder.acquired_at, to, class, description: class.to_owned() };
-        hosts.entry(holder.owner.host.clone()).or_default().push(bar);
+        let bars = hosts.entry(holder.owner.host.clone()).or_default();
+        bars.push(Bar { from: holder.acquired_at, to, class, description: class.to_owned() });
+        for wait in &job.waiting_for {
+            let description = format!("waiting for {}", wait.name);
+            bars.push(Bar { from: wait.since, to, class: "waiting", description });
+        }
     }
     hosts
 }

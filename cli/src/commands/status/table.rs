@@ -1,19 +1,46 @@
 //! The table that `status` prints.
 
-use leaselock::status::{JobStatus, PeriodOutcome};
+use leaselock::status::{Health, JobStatus, LockStatus, Overview, PeriodOutcome};
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use crate::output::format::{self, Table};
 
 const HEADING: [&str; 5] = ["JOB", "STATE", "PERIODS", "LAST SUCCESS", "WHY"];
-pub(super) const LEGEND: &str = "+ success, x failed, > running, . not run";
+const LOCK_HEADING: [&str; 3] = ["LOCK", "STATE", "WHY"];
+const LEGEND: &str = "+ success, x failed, > running, . not run";
 
 /// How many lines of a job's output we show. `show` prints the rest.
 const OUTPUT_LINES: usize = 3;
 const QUOTE: &str = "    | ";
 
-/// Renders the table for the `shown` jobs. `total` is the number of jobs that were checked.
-pub(super) fn render(shown: &[&JobStatus], total: usize) -> String {
+/// Renders a table of jobs and one of locks, or returns `None` if there is nothing to show.
+///
+/// `quiet` hides whatever is healthy, so that cron only sends mail if something is wrong.
+pub(super) fn render(overview: &Overview, quiet: bool) -> Option<String> {
+    let jobs: Vec<_> = overview.jobs.iter().filter(|job| !job.is_ok || !quiet).collect();
+    let locks: Vec<_> = overview.locks.iter().filter(|lock| !lock.is_ok || !quiet).collect();
+
+    let mut tables = Vec::new();
+    if !jobs.is_empty() {
+        tables.push(job_table(&jobs));
+    }
+    if !locks.is_empty() {
+        let mut rows = vec![LOCK_HEADING.map(str::to_owned)];
+        rows.extend(locks.into_iter().map(lock_cells));
+        tables.push(format::table(&rows));
+    }
+    if tables.is_empty() {
+        return None;
+    }
+
+    let mut last_line = tally(overview);
+    if jobs.iter().any(|job| !job.periods.is_empty()) {
+        last_line += &format!("  ({LEGEND})");
+    }
+    Some(format!("{}\n{last_line}", tables.join("\n\n")))
+}
+
+fn job_table(shown: &[&JobStatus]) -> String {
     let mut rows = vec![HEADING.map(str::to_owned)];
     rows.extend(shown.iter().map(|job| cells(job)));
 
@@ -27,32 +54,39 @@ pub(super) fn render(shown: &[&JobStatus], total: usize) -> String {
         lines.extend(table.lines(row));
         lines.extend(end_of_output(job));
     }
-
-    let mut last_line = tally(shown.iter().filter(|job| !job.is_ok).count(), total);
-    if shown.iter().any(|job| !job.periods.is_empty()) {
-        last_line += &format!("  ({LEGEND})");
-    }
-    lines.push(last_line);
     lines.join("\n")
 }
 
 /// Returns a job's cells, in the order of [`HEADING`].
 pub(super) fn cells(job: &JobStatus) -> [String; 5] {
     let age = job.age.map_or("-".to_owned(), |age| format!("{} ago", format::duration(age)));
-    [
-        job.name.clone(),
-        job.health.to_string(),
-        period_symbols(job),
-        age,
-        job.why.clone().unwrap_or_default(),
-    ]
+    let is_waiting = job.health == Health::Running && !job.waiting_for.is_empty();
+    let state = if is_waiting { "waiting".to_owned() } else { job.health.to_string() };
+    [job.name.clone(), state, period_symbols(job), age, job.why.clone().unwrap_or_default()]
+}
+
+/// Returns a lock's cells, in the order of [`LOCK_HEADING`].
+pub(super) fn lock_cells(lock: &LockStatus) -> [String; 3] {
+    [lock.name.clone(), lock.health.to_string(), lock.why.clone().unwrap_or_default()]
 }
 
 /// Formats a summary such as `5 of 7 need attention`.
-pub(super) fn tally(needing_attention: usize, total: usize) -> String {
+pub(super) fn tally(overview: &Overview) -> String {
+    let Overview { jobs, locks, .. } = overview;
+    let needing_attention = jobs.iter().filter(|job| !job.is_ok).count()
+        + locks.iter().filter(|lock| !lock.is_ok).count();
+    let total = jobs.len() + locks.len();
+
+    let mut checked = Vec::new();
+    if !jobs.is_empty() {
+        checked.push(format::counted(jobs.len(), "job", "jobs"));
+    }
+    if !locks.is_empty() {
+        checked.push(format::counted(locks.len(), "lock", "locks"));
+    }
     match needing_attention {
-        0 if total == 0 => "no scheduled job was found".to_owned(),
-        0 => format!("{}, none needs attention", format::counted(total, "job", "jobs")),
+        0 if !overview.is_ok => "no scheduled job was found".to_owned(),
+        0 => format!("{}, none needs attention", checked.join(" and ")),
         1 => format!("1 of {total} needs attention"),
         several => format!("{several} of {total} need attention"),
     }
@@ -66,7 +100,7 @@ fn period_symbols(job: &JobStatus) -> String {
     job.periods.iter().map(|period| symbol(period.outcome)).collect()
 }
 
-fn symbol(outcome: PeriodOutcome) -> char {
+pub(super) fn symbol(outcome: PeriodOutcome) -> char {
     match outcome {
         PeriodOutcome::Succeeded => '+',
         PeriodOutcome::Failed => 'x',
