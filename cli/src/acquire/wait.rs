@@ -69,6 +69,7 @@ pub(crate) async fn acquire(
         signal = signals.termination_signal() => AcquireOutcome::Interrupted(signal),
         outcome = acquire_unless_deadlocked(request, timeout, quiet) => outcome?,
         never = show_holder => match never {},
+        never = nested::announce_wait(stores, request) => match never {},
     };
 
     match &outcome {

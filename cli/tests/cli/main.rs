@@ -87,6 +87,7 @@ mod schema;
 mod screen;
 mod signals;
 mod status;
+mod status_of_locks;
 mod stored_text;
 mod support;
 mod tables;

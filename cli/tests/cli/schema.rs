@@ -75,6 +75,9 @@ impl Schema {
             "map of numbers" => {
                 value.as_object().is_some_and(|all| all.values().all(Value::is_number))
             }
+            "map of strings" => {
+                value.as_object().is_some_and(|all| all.values().all(Value::is_string))
+            }
             "any" => true,
             object => {
                 self.check(object, value);

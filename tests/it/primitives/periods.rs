@@ -1,6 +1,7 @@
 //! Tests work that runs once per period, including early and late calls, long runs and wrong
 //! clocks.
 
+mod blockers;
 mod hosts;
 mod month;
 mod moved;

@@ -216,6 +216,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[replace("src/recipes/status/mod.rs", "!jobs.is_empty()", "true")],
     },
     Mutant {
+        name: "wait-of-an-earlier-run",
+        mistake: "a job is shown as waiting because of a process that an earlier run left behind",
+        caught_by: Rust("it", "primitives::periods::blockers::wait_of_an_earlier_run_is_not_shown"),
+        edits: &[replace(
+            "src/recipes/status/waits.rs",
+            "announcement.wanted.token == token",
+            "announcement.wanted.token <= token",
+        )],
+    },
+    Mutant {
         name: "late-at-its-success",
         mistake: "a job is late for a firing that came during its own run",
         caught_by: Rust("it", "primitives::periods::month::monitor_is_right_for_a_night"),
