@@ -99,13 +99,26 @@ impl Store {
 
     /// Resolves to JSON verdicts for the jobs in `names`, or for all jobs if `names` is empty.
     #[napi(catch_unwind)]
-    pub fn status(&self, names: Vec<String>, grace_ms: Option<f64>, age_ms: Option<f64>) -> Call {
+    pub fn status(
+        &self,
+        names: Vec<String>,
+        grace_ms: Option<f64>,
+        age_ms: Option<f64>,
+        held_at_most_ms: Vec<(String, f64)>,
+        has_leader: Vec<String>,
+    ) -> Call {
         let mut status = self.inner.status().of(names);
         if let Some(ms) = grace_ms {
             status = status.grace(options::duration(ms));
         }
         if let Some(ms) = age_ms {
             status = status.succeeded_within(options::duration(ms));
+        }
+        for (lock, ms) in held_at_most_ms {
+            status = status.held_at_most(lock, options::duration(ms));
+        }
+        for election in has_leader {
+            status = status.has_leader(election);
         }
         Call::reporting(async move { status.read().await })
     }

@@ -49,5 +49,5 @@ export { Lock } from "./lock.js";
 export type { Codec, CodedOnce, Forgotten, Once, OnceOptions, OncePer, OncePerOptions } from "./once.js";
 export { type OpenOptions, open } from "./open.js";
 export type { CallOptions, ForgetOptions, LeaseOptions, LockOptions } from "./options.js";
-export type { Overview, StatusOptions, Verdict } from "./status.js";
+export type { LockVerdict, Overview, StatusOptions, Verdict, Wait } from "./status.js";
 export { Quorum, Store } from "./store.js";

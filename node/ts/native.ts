@@ -28,7 +28,13 @@ export interface NativeCredentialsRequest {
 export interface NativeStore {
   url(): string;
   hasSameRecords(other: NativeStore): boolean;
-  status(names: string[], graceMs: number | undefined, succeededWithinMs: number | undefined): NativeCall<string>;
+  status(
+    names: string[],
+    graceMs: number | undefined,
+    succeededWithinMs: number | undefined,
+    heldAtMostMs: [string, number][],
+    hasLeader: string[],
+  ): NativeCall<string>;
   retire(name: string): NativeCall<void>;
   shutdown(): NativeCall<void>;
 }

@@ -186,8 +186,10 @@ export class Store implements AsyncDisposable {
   async status(names: readonly string[] = [], options?: StatusOptions): Promise<Overview> {
     if (!Array.isArray(names)) invalid("the names of status()", "an array", names);
     const checked = Array.from(names, (name) => checkName(name, "each name of status()"));
-    const { graceMs, succeededWithinMs } = checkOptions(options, STATUS_OPTIONS, "status()");
-    return fromJson(await call(() => this.#native.status(checked, graceMs, succeededWithinMs)));
+    const settings = checkOptions(options, STATUS_OPTIONS, "status()");
+    const { graceMs, succeededWithinMs, heldAtMostMs = [], hasLeader = [] } = settings;
+    const read = () => this.#native.status(checked, graceMs, succeededWithinMs, heldAtMostMs, hasLeader);
+    return fromJson(await call(read));
   }
 
   /**

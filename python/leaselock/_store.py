@@ -20,7 +20,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     import builtins
     from datetime import timedelta, tzinfo
-    from typing import Any, Callable, Coroutine, Literal, Sequence, Unpack
+    from typing import Any, Callable, Coroutine, Literal, Mapping, Sequence, Unpack
 
     from ._each import Each
     from ._election import Election
@@ -317,7 +317,14 @@ class Store(BaseStore):
         """
         return Items(self._handle().list(prefix, to_optional_seconds(since), only_keys=True))
 
-    def status(self, *names: str, grace: Seconds | None = None, succeeded_within: Seconds | None = None) -> Overview:
+    def status(
+        self,
+        *names: str,
+        grace: Seconds | None = None,
+        succeeded_within: Seconds | None = None,
+        held_at_most: Mapping[str, Seconds] | None = None,
+        has_leader: Sequence[str] = (),
+    ) -> Overview:
         """Return the health of all `Store.once_per` jobs, or those in `names`.
 
         The result is falsy if any job needs attention, or if there are no jobs:
@@ -326,9 +333,9 @@ class Store(BaseStore):
             if not overview:
                 alert([job["name"] for job in overview["jobs"] if not job["ok"]])
 
-        The result is a dict with the keys "ok" and "jobs". Each job has the
-        same fields as in `leaselock status --json`, such as "health" and "why".
-        `leaselock.status` has their types.
+        The result is a dict with the keys "ok", "jobs" and "locks". Each job
+        and lock has the same fields as in `leaselock status --json`, such as
+        "health" and "why". `leaselock.status` has their types.
 
         Args:
         - `names`: job names, or prefixes such as "etl/".
@@ -336,18 +343,26 @@ class Store(BaseStore):
           Defaults to an hour or half a period, whichever is shorter.
         - `succeeded_within`: judge each named job only by the age of its last
           success. Required for a job without a schedule.
+        - `held_at_most`: locks to check, each with its longest acceptable hold.
+        - `has_leader`: elections that must have a leader. With this or
+          `held_at_most`, only the jobs in `names` are checked. "" names all.
         """
         from ._overview import Overview
 
-        return Overview(wait(self._status(names, grace, succeeded_within)))
+        return Overview(wait(self._status(names, grace, succeeded_within, held_at_most, has_leader)))
 
     async def status_async(
-        self, *names: str, grace: Seconds | None = None, succeeded_within: Seconds | None = None
+        self,
+        *names: str,
+        grace: Seconds | None = None,
+        succeeded_within: Seconds | None = None,
+        held_at_most: Mapping[str, Seconds] | None = None,
+        has_leader: Sequence[str] = (),
     ) -> Overview:
         """Async version of `status`."""
         from ._overview import Overview
 
-        return Overview(await wait_async(self._status(names, grace, succeeded_within)))
+        return Overview(await wait_async(self._status(names, grace, succeeded_within, held_at_most, has_leader)))
 
     def retire(self, name: str) -> None:
         """Remove a scheduled job from `Store.status` until it runs again.
@@ -539,8 +554,13 @@ class Store(BaseStore):
         handle = self._handle_if_open()
         return "<leaselock.Store>" if handle is None else f"<leaselock.Store {_leaselock.quoted(handle.url)}>"
 
-    def _status(self, names: Sequence[str], grace: object, succeeded_within: object) -> Call[dict[str, Any]]:
-        return self._handle().status(names, to_optional_seconds(grace), to_optional_seconds(succeeded_within))
+    def _status(
+        self, names: Sequence[str], grace: object, succeeded_within: object, held_at_most: object, has_leader: object
+    ) -> Call[dict[str, Any]]:
+        from ._overview import to_elections, to_limits
+
+        times = to_optional_seconds(grace), to_optional_seconds(succeeded_within)
+        return self._handle().status(names, *times, to_limits(held_at_most), to_elections(has_leader))
 
     def _prune(
         self, prefix: str, older_than: object, also: object, dry_run: bool, progress: object

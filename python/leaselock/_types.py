@@ -138,6 +138,29 @@ class PeriodVerdict(TypedDict):
     outcome: Literal["succeeded", "failed", "running", "missed"]
 
 
+class Wait(TypedDict):
+    """A lock that a job is waiting for."""
+
+    name: str
+    since: str
+    why: str
+    held_ms: int
+    holders: list[Holder]
+
+
+class LockVerdict(TypedDict):
+    """The health of one lock or election."""
+
+    name: str
+    ok: bool
+    health: Literal["free", "held", "overdue", "leaderless", "absent", "unreadable"]
+    why: str | None
+    state: Literal["absent", "free", "held", "expired", "done", "failed", "unreadable"]
+    held_ms: int | None
+    held_at_most_ms: int | None
+    holders: list[Holder]
+
+
 class Verdict(TypedDict):
     """The health of one job."""
 
@@ -149,6 +172,8 @@ class Verdict(TypedDict):
     kind: Literal["lock", "rwlock", "semaphore", "once"] | None
     state: Literal["absent", "free", "held", "expired", "done", "failed", "unreadable"]
     schedule: str | None
+    next_due_at: str | None
+    waiting_for: list[Wait]
     periods: list[PeriodVerdict]
     within_ms: int
     succeeded_at: str | None

@@ -5,8 +5,35 @@ Timestamps are RFC 3339 strings.
 """
 
 from ._overview import Overview
-from ._types import Completed, LockInfo, PeriodInfo, QuorumInfo, QuorumMember, Waiter
-from ._types import Holder, Owner, PastHolder, PeriodVerdict, Verdict
+from ._types import (
+    Completed,
+    Holder,
+    LockInfo,
+    LockVerdict,
+    Owner,
+    PastHolder,
+    PeriodInfo,
+    PeriodVerdict,
+    QuorumInfo,
+    QuorumMember,
+    Verdict,
+    Wait,
+    Waiter,
+)
 
-__all__ = ["Holder", "Overview", "Owner", "PastHolder", "PeriodVerdict", "Verdict"]
-__all__ += ["Completed", "LockInfo", "PeriodInfo", "QuorumInfo", "QuorumMember", "Waiter"]
+__all__ = [
+    "Completed",
+    "Holder",
+    "LockInfo",
+    "LockVerdict",
+    "Overview",
+    "Owner",
+    "PastHolder",
+    "PeriodInfo",
+    "PeriodVerdict",
+    "QuorumInfo",
+    "QuorumMember",
+    "Verdict",
+    "Wait",
+    "Waiter",
+]

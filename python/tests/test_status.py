@@ -13,7 +13,7 @@ import pytest
 
 import leaselock
 from conftest import PATIENCE, eventually
-from leaselock.status import Overview, Verdict
+from leaselock.status import LockVerdict, Overview, Verdict
 
 
 def test_status_is_false_until_the_job_has_succeeded(store):
@@ -69,8 +69,22 @@ def test_status_returns_what_its_types_declare(store):
     overview = store.status("report", "plain", "absent", succeeded_within=3600)
 
     assert running["holders"] and running["history"] and running["periods"]
-    assert isinstance(overview, Overview) and set(overview) == {"ok", "jobs"}
+    assert isinstance(overview, Overview) and set(overview) == {"ok", "jobs", "locks"}
     assert_has_type([running, *overview["jobs"]], list[Verdict])
+
+
+def test_status_checks_named_locks_and_elections(store):
+    with store.lock("orders"):
+        overview = store.status(held_at_most={"orders": timedelta(hours=2)}, has_leader=["svc"])
+        assert asyncio.run(store.status_async(held_at_most={"orders": 7200}, has_leader=["orders"]))
+
+    assert not overview and overview["jobs"] == []
+    found = [(lock["name"], lock["health"], lock["held_at_most_ms"]) for lock in overview["locks"]]
+    assert found == [("svc", "absent", None), ("orders", "held", 7_200_000)]
+    assert_has_type(overview["locks"], list[LockVerdict])
+    for mistake in {"has_leader": "svc"}, {"held_at_most": 7200}, {"held_at_most": {"orders": "2h"}}:
+        with pytest.raises(TypeError):
+            store.status(**mistake)
 
 
 def test_lock_on_the_name_of_a_key_holds_its_work_back_and_is_no_success(store):

@@ -134,11 +134,19 @@ impl StoreHandle {
         names: Vec<String>,
         grace: Option<Seconds>,
         succeeded_within: Option<Seconds>,
+        held_at_most: Vec<(String, Seconds)>,
+        has_leader: Vec<String>,
     ) -> Call {
         Call::json(self.store.run(async move |store| {
             let mut status = store.status().of(names);
             set_given!(status: grace(grace.map(Duration::from)));
             set_given!(status: succeeded_within(succeeded_within.map(Duration::from)));
+            for (lock, limit) in held_at_most {
+                status = status.held_at_most(lock, limit.into());
+            }
+            for election in has_leader {
+                status = status.has_leader(election);
+            }
             status.read().await
         }))
     }
