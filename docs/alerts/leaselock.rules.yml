@@ -111,6 +111,27 @@ groups:
           summary: "{{ $labels.lock }} has not succeeded in time"
           description: At its last check it was failing, hanging, not started or unreadable.
 
+      - alert: LeaselockHeldTooLong
+        # A lock without a readable record has no age, so it raises this alert too.
+        expr: >
+          leaselock_check_held_at_most_seconds
+          unless leaselock_check_held_seconds <= leaselock_check_held_at_most_seconds
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.lock }} is held for too long, or has no readable record"
+          description: Run `leaselock show` on the lock to see its holder.
+
+      - alert: LeaselockNoLeader
+        expr: leaselock_check_has_leader == 0
+        # One check may fall between two leaders. With a check every five minutes, this waits for a second one.
+        for: 6m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.lock }} has no leader"
+          description: No candidate is running, or none can reach the store.
+
       - alert: LeaselockStatusStale
         expr: time() - leaselock_check_timestamp_seconds > 20 * 60
         labels:
@@ -120,7 +141,7 @@ groups:
           description: The check no longer runs, or cannot read the store.
 
       - alert: LeaselockNoJobs
-        expr: leaselock_check_jobs == 0 or absent(leaselock_check_jobs)
+        expr: leaselock_check_jobs == 0 or absent(leaselock_check_timestamp_seconds)
         for: 5m
         labels:
           severity: warning

@@ -156,3 +156,57 @@ tests:
             exp_annotations:
               summary: The status of the jobs in s3://locks is out of date
               description: The check no longer runs, or cannot read the store.
+
+  # A file that checks only locks, every five minutes.
+  - interval: 1m
+    input_series:
+      - series: leaselock_check_timestamp_seconds
+        values: "0+60x60"
+      # This lock is acquired at minute 0 and released before minute 30.
+      - series: leaselock_check_held_at_most_seconds{lock="orders"}
+        values: "900x60"
+      - series: leaselock_check_held_seconds{lock="orders"}
+        values: "0x4 300x4 600x4 900x4 1200x4 1500x4 0x30"
+      # This name is added at minute 40, and has no record.
+      - series: leaselock_check_held_at_most_seconds{lock="mistyped"}
+        values: "_x40 900x20"
+      # One check falls between two leaders at minute 5. From minute 20 to minute 35, there are no candidates.
+      - series: leaselock_check_has_leader{lock="scheduler"}
+        values: "1x4 0x4 1x9 0x14 1x25"
+    alert_rule_test:
+      - alertname: LeaselockHeldTooLong
+        eval_time: 19m
+        exp_alerts: []
+      - alertname: LeaselockHeldTooLong
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, lock: orders }
+            exp_annotations:
+              summary: orders is held for too long, or has no readable record
+              description: Run `leaselock show` on the lock to see its holder.
+      - alertname: LeaselockHeldTooLong
+        eval_time: 30m
+        exp_alerts: []
+      - alertname: LeaselockHeldTooLong
+        eval_time: 41m
+        exp_alerts:
+          - exp_labels: { severity: warning, lock: mistyped }
+            exp_annotations:
+              summary: mistyped is held for too long, or has no readable record
+              description: Run `leaselock show` on the lock to see its holder.
+      - alertname: LeaselockNoLeader
+        eval_time: 9m
+        exp_alerts: []
+      - alertname: LeaselockNoLeader
+        eval_time: 27m
+        exp_alerts:
+          - exp_labels: { severity: critical, lock: scheduler }
+            exp_annotations:
+              summary: scheduler has no leader
+              description: No candidate is running, or none can reach the store.
+      - alertname: LeaselockNoLeader
+        eval_time: 35m
+        exp_alerts: []
+      - alertname: LeaselockNoJobs
+        eval_time: 30m
+        exp_alerts: []

@@ -12,12 +12,14 @@ import psutil
 import pytest
 from markdown_blocks import blocks_tested_by
 
-from checks import PATIENCE, ROOT, wait_for
+from checks import PATIENCE, ROOT, changed, wait_for
 
 RULES = ROOT / "docs/alerts/leaselock.rules.yml"
-[CRONTAB] = blocks_tested_by(__file__, "operate/monitoring.md")
+[LOCKS_CRONTAB, CRONTAB] = blocks_tested_by(__file__, "operate/monitoring.md")
 #: The crontab's command, without the `cd` into the exporter's directory.
 CRON_LINE = CRONTAB.code.partition(" && ")[2].strip()
+#: The command that checks locks, with a limit that a test can exceed.
+LOCKS_LINE = changed(LOCKS_CRONTAB.code.split(maxsplit=5)[5].strip(), "=2h", "=1s")
 
 
 def serve(host, *command):
@@ -114,3 +116,37 @@ def test_status_reaches_the_alerts(host):
 
     expect("max_over_time(node_textfile_scrape_error[1h]) == 0", None)
     shell("promtool check metrics <jobs.prom && promtool check metrics <others.prom")
+
+
+def test_stuck_lock_and_missing_leader_raise_alerts_that_clear(host):
+    prometheus = start_prometheus(host)
+    publish = changed(CRON_LINE.replace("jobs.", "locks."), "leaselock status", LOCKS_LINE)
+
+    def expect(alerts, *locks):
+        def is_so():
+            assert host.start("sh", "-c", f"{CRON_LINE} && {publish}").code() == 0
+            return query(prometheus, f"ALERTS{{{alerts}}}") == set(locks)
+
+        wait_for(f"{alerts} for {locks}", is_so, every=0.5)
+
+    def hold(verb, name, marker):
+        script = f"touch {marker}; until [ -e {marker}-go ]; do sleep 0.1; done"
+        process = host.start("leaselock", verb, name, "--owner", marker, "--", "sh", "-c", script)
+        return process.runs_until("its hold", (host.folder / marker).exists)
+
+    hung = hold("run", "tables/orders", "hung")
+    scheduled = "leaselock run --once-per 3650d --timezone UTC etl"
+    job = host.start("sh", "-c", f"{scheduled} -- leaselock run tables/orders -- true")
+    expect('alertname="LeaselockHeldTooLong", alertstate="firing"', "tables/orders")
+    expect('alertname="LeaselockNoLeader"', "scheduler")
+    mail = host.start("sh", "-c", LOCKS_LINE)
+    assert mail.code() == 1 and "held by hung" in mail.printed(), mail.output()
+
+    hold("elect", "scheduler", "leader")
+    (host.folder / "hung-go").touch()
+    assert (hung.code(), job.code()) == (0, 0)
+    expect("")
+    mail = host.start("sh", "-c", LOCKS_LINE)
+    assert (mail.code(), mail.printed()) == (0, "")
+    assert query(prometheus, "max_over_time(node_textfile_scrape_error[1h]) == 0") == {None}
+    assert host.start("sh", "-c", "promtool check metrics <locks.prom").code() == 0
