@@ -4,17 +4,19 @@
 // target/bad-night.png, which is the source of the screenshot in the README.
 
 import assert from "node:assert/strict";
-import { execFileSync, spawnSync } from "node:child_process";
+import { execFileSync, spawn, spawnSync } from "node:child_process";
+import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { after, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 
 // Use `require`, because `import` ignores NODE_PATH, which is where `./test` installs the package.
 const { chromium } = createRequire(import.meta.url)("playwright-core");
 
 const PHONE = 360;
-const DESKTOP = 1000;
+const DESKTOP = 1200;
 const SCHEDULED = ["run", "--once-per", "3650d", "--timezone", "UTC", "--keep-stderr"];
 
 const browser = await chromium.launch({
@@ -22,16 +24,31 @@ const browser = await chromium.launch({
 });
 after(() => browser.close());
 
-/** Creates a store, and returns a function that runs the CLI against it and returns the CLI's stdout. */
+/**
+ * Creates a store, and returns a function that runs the CLI against it and returns the CLI's stdout. The function's
+ * `start` method runs the CLI in the background until the test ends.
+ */
 function newStore(context) {
   const cwd = mkdtempSync(`${tmpdir()}/status-`);
-  context.after(() => rmSync(cwd, { recursive: true }));
+  const started = [];
+  context.after(async () => {
+    for (const { child, exit } of started) {
+      child.kill();
+      await exit;
+    }
+    rmSync(cwd, { recursive: true });
+  });
   const env = { PATH: process.env.PATH, LEASELOCK_CONFIG: "", LEASELOCK_STORE: `file://${cwd}` };
-  return (args) => {
+  const run = (args) => {
     const { status, stdout, stderr } = spawnSync(process.env.LEASELOCK_COMMAND, args, { cwd, env });
     assert.ok([0, 1].includes(status), `${stderr}`);
     return `${stdout}`;
   };
+  run.start = (args) => {
+    const child = spawn(process.env.LEASELOCK_COMMAND, args, { cwd, env, stdio: "ignore" });
+    started.push({ child, exit: once(child, "exit") });
+  };
+  return run;
 }
 
 /** Opens the page, and checks that it makes no requests and fits within `width`. */
@@ -56,12 +73,67 @@ test("the bad night has a bar for each kind of hold, also on a phone", async () 
     await page.screenshot({ path: `target/${picture}.png`, fullPage: true });
 
     assert.match(await page.locator("pre").last().innerText(), /No space left on device/);
-    for (const kind of ["succeeded", "failed", "died", "running", "paused"]) {
+    for (const kind of ["succeeded", "failed", "died", "running", "waiting", "paused"]) {
       const box = await page.locator(`.track .${kind}`).last().boundingBox();
       assert.ok(box.width >= 4 && box.x + box.width <= width, `${kind}: ${JSON.stringify(box)}`);
     }
     assert.equal(await page.locator(".lane:has(.died) span").first().innerText(), "web-2");
   }
+});
+
+test("a state has one colour as a word, as a period, as a bar and in the legends", async () => {
+  const page = await open(readFileSync("target/bad-night.html", "utf8"), DESKTOP);
+  const colours = (selector) =>
+    page.locator(selector).evaluateAll((all) =>
+      all.map((it) => getComputedStyle(it)[it.matches("i") ? "backgroundColor" : "color"]),
+    );
+
+  const seen = new Set();
+  for (const state of [".ok, .succeeded", ".failing, .failed", ".running", ".waiting", ".paused", ".died", ".missed"]) {
+    const [colour, ...others] = await colours(state);
+    assert.deepEqual(new Set(others), new Set([colour]), state);
+    assert.ok(!seen.has(colour), state);
+    seen.add(colour);
+  }
+});
+
+test("a waiting job has its schedule and its lock, all as text", { timeout: 120_000 }, async (context) => {
+  const leaselock = newStore(context);
+  const markup = `"><u id="x">&amp;`;
+  const lock = `<u>${"w".repeat(150)}`;
+  leaselock(["acquire", "--ttl", "1h", "--owner", markup, "--note", markup, "--handle", "hung", lock]);
+  leaselock.start([...SCHEDULED, "<u>job", "--", process.env.LEASELOCK_COMMAND, "run", lock, "--", "true"]);
+  while (!leaselock(["status"]).includes("waiting")) await setTimeout(200, null, { signal: context.signal });
+  const { next_due_at: due, schedule } = JSON.parse(leaselock(["status", "--json"]));
+
+  for (const width of [PHONE, DESKTOP]) {
+    const page = await open(leaselock(["status", "--html", "", "--has-leader", "<u>svc"]), width);
+    const texts = (selector) => page.locator(selector).allTextContents();
+
+    assert.equal(await page.locator("u").count(), 0);
+    assert.deepEqual(await texts(".state"), ["waiting", "absent", "held"]);
+    assert.deepEqual(await texts(".schedule"), [schedule]);
+    assert.deepEqual(await texts(".due time"), [`${due.slice(0, 10)} ${due.slice(11, 19)}`]);
+    assert.deepEqual(await texts("#locks .name"), ["<u>svc", lock]);
+    assert.deepEqual(await texts(".blocks"), ["", "<u>job"]);
+    assert.ok((await texts("#locks .why"))[1].startsWith(`held by ${markup} on `));
+  }
+});
+
+test("the page warns once it is old, whether it was left open or is opened late", async (context) => {
+  const html = newStore(context)(["status", "--html"]);
+  const minutes = (count) => count * 60_000;
+  const session = await browser.newContext();
+  await session.clock.install();
+  const [early, late] = [await session.newPage(), await session.newPage()];
+  const isWarning = (page) => page.locator("#old").isVisible();
+
+  await early.setContent(html);
+  await session.clock.fastForward(minutes(15));
+  assert.equal(await isWarning(early), false);
+  await session.clock.fastForward(minutes(6));
+  await late.setContent(html);
+  assert.deepEqual([await isWarning(early), await isWarning(late)], [true, true]);
 });
 
 test("markup in names, notes and output stays text", async (context) => {

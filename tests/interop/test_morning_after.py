@@ -1,7 +1,8 @@
 """Simulates a bad night on three hosts with real processes, and checks that `leaselock status` reports every fault.
 
 A day is compressed into a period of several seconds. The faults are a killed host, a hung job, a full disk, a job that
-is no longer started, a paused job, and a batch with a bad item. Each host is a UTS namespace, so this requires Linux.
+is no longer started, a paused job, a batch with a bad item, and a hung program that blocks a job. Each host is a UTS
+namespace, so this requires Linux.
 
 The test saves the `status --html` page as target/bad-night.html, for status_page.test.mjs to check.
 """
@@ -26,6 +27,7 @@ FAULTS = {
     "cleanup": ("late", "not started", ""),
     "billing": ("paused", "new schema", ""),
     "import": ("failing", "exit 123 on web-", "shop 17.csv"),
+    "invoices": ("overdue", "waiting for tables/orders, held by ana on laptop", ""),
 }
 
 
@@ -59,6 +61,9 @@ class Night:
             pause = ["acquire", "--ttl=1h", "--note=new schema", "--handle=pause.json", "billing"]
             self.start("laptop", *pause).code()
         self.cron(second, "billing", work)
+        if number == 3:
+            self.start("laptop", "run", "--note=fix.py", "tables/orders", "--", "sleep", "3600")
+        self.cron(first, "invoices", f"sleep 2; leaselock -q run tables/orders -- {work}")
         # A new shop opens each day.
         shops = f"seq -f 'shop %g.csv' 11 {12 + number}"
         each = 'leaselock -q each "shops/$LEASELOCK_PERIOD"'
@@ -78,7 +83,7 @@ class Night:
 
     def check(self):
         print(self.status(), flush=True)
-        (ROOT / "target/bad-night.html").write_text(self.status("--html"))
+        (ROOT / "target/bad-night.html").write_text(self.status("--html", "", "--held-at-most=tables/orders=1m"))
         jobs = {job["name"]: job for job in map(json.loads, self.status("--json").splitlines())}
         for name, (health, why, output) in FAULTS.items():
             job = jobs[name]
