@@ -84,9 +84,9 @@ test("the bad night has a bar for each kind of hold, also on a phone", async () 
 test("a state has one colour as a word, as a period, as a bar and in the legends", async () => {
   const page = await open(readFileSync("target/bad-night.html", "utf8"), DESKTOP);
   const colours = (selector) =>
-    page.locator(selector).evaluateAll((all) =>
-      all.map((it) => getComputedStyle(it)[it.matches("i") ? "backgroundColor" : "color"]),
-    );
+    page
+      .locator(selector)
+      .evaluateAll((all) => all.map((it) => getComputedStyle(it)[it.matches("i") ? "backgroundColor" : "color"]));
 
   const seen = new Set();
   for (const state of [".ok, .succeeded", ".failing, .failed", ".running", ".waiting", ".paused", ".died", ".missed"]) {
