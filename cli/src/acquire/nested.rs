@@ -58,9 +58,7 @@ pub(crate) async fn announce_wait(stores: &[Store], request: &AcquireRequest) ->
     const DELAY: Duration = Duration::from_secs(2);
     clock::sleep(DELAY).await;
 
-    let mut outer = outer_locks();
-    outer.sort_by_key(|held| (held.name.clone(), held.token));
-    outer.dedup();
+    let outer = distinct_outer_locks();
     let locks: Vec<_> = request.names().into_iter().map(str::to_owned).collect();
 
     let mut announcements = Vec::new();
@@ -71,6 +69,28 @@ pub(crate) async fn announce_wait(stores: &[Store], request: &AcquireRequest) ->
     }
     join_all(announcements).await;
     pending().await
+}
+
+/// Ends the wait that the supervisor `pid`, which has been killed, may have announced. Ignores
+/// errors, because the announcement soon expires anyway.
+#[cfg(unix)]
+pub(crate) async fn withdraw_wait(global: &crate::args::GlobalArgs, pid: u32) {
+    let outer = distinct_outer_locks();
+    if outer.is_empty() {
+        return;
+    }
+    for store in crate::config::open::open_all(global).await.unwrap_or_default() {
+        for held in &outer {
+            let _ = status::withdraw_wait(&store, &held.name, pid).await;
+        }
+    }
+}
+
+fn distinct_outer_locks() -> Vec<HeldLock> {
+    let mut outer = outer_locks();
+    outer.sort_by_key(|held| (held.name.clone(), held.token));
+    outer.dedup();
+    outer
 }
 
 /// Returns whether an outer `--once` may treat our exit code 0 as success. That no longer applies

@@ -84,6 +84,20 @@ fn ls_names_the_job_of_a_waiter_and_an_interrupted_wait_is_gone() {
     assert_eq!(job(&sandbox)["waiting_for"], Value::Array(Vec::new()));
 }
 
+#[test]
+fn watchdog_ends_the_wait_of_a_killed_command() {
+    let sandbox = Sandbox::new();
+    let _holder = hold(&sandbox, "ana", &["run", "orders"]);
+    let _job = start_job(&sandbox, "run orders -- true");
+    waiting_job(&sandbox);
+
+    kill(pid_in(&sandbox.file("nested")), Signal::SIGKILL).unwrap();
+
+    // A lease that merely expired would leave the record `expired` instead.
+    wait_until("the withdrawal", || sandbox.state("=jobs/nightly/=waiting/0") == "free");
+    assert_eq!(job(&sandbox)["waiting_for"], Value::Array(Vec::new()));
+}
+
 /// Runs a check in all three formats, and returns its gauges.
 #[track_caller]
 fn assert_health(sandbox: &Sandbox, check: &[&str], health: &str, code: i32) -> String {
@@ -128,6 +142,20 @@ fn lock_that_is_held_too_long_needs_attention_until_it_is_released() {
     for mistake in ["2h", "a", "a=", "=2h", "a=0s"] {
         assert_code(&sandbox.output(&["status", "--held-at-most", mistake]), 64);
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "test-clock"), ignore = "needs the feature test-clock")]
+fn age_of_a_hold_does_not_depend_on_the_clock_of_its_holder() {
+    let sandbox = Sandbox::new();
+    for (lock, clock) in [("ahead", "7200000 0"), ("behind", "-7200000 0")] {
+        let mut acquire = sandbox.leaselock(&["acquire", "--ttl", "1h", lock]);
+        assert_code(&Running::start(acquire.env("LEASELOCK_TEST_CLOCK", clock)).output(), 0);
+    }
+
+    assert_health(&sandbox, &["--held-at-most", "behind=1h"], "held", 0);
+    let check = ["status", "--held-at-most", "ahead=1ms"];
+    wait_until("a millisecond", || stdout(&sandbox.output(&check)).contains("overdue"));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use leaselock::inspect::{HolderInfo, LockInfo, LockState};
 use leaselock::{Result, Store};
 
 use crate::recipes::readable::inspect_readable;
-use crate::recipes::status::judge::{between, describe_duration};
+use crate::recipes::status::judge::{USUAL_SKEW, between, describe_duration};
 
 /// A lock's record, with only the holders whose leases haven't expired, longest hold first.
 pub(super) struct Holds {
@@ -26,7 +26,7 @@ impl Holds {
         // A shared lock stays held while one lease lasts, and keeps its dead holders until a
         // contender needs their place.
         if info.holders.len() > 1 {
-            info.holders.retain(|holder| holder.remaining != Some(Duration::ZERO));
+            info.holders.retain(|holder| !seems_dead(holder, now));
         }
         info.holders.sort_by_key(|holder| Reverse(held_for(holder, now)));
         Ok(Self { info, now })
@@ -61,5 +61,14 @@ pub(super) fn held_for(holder: &HolderInfo, now: SystemTime) -> Duration {
             between(holder.acquired_at, holder.renewed_at) + holder.ttl.saturating_sub(remaining)
         }
         _ => between(holder.acquired_at, now),
+    }
+}
+
+fn seems_dead(holder: &HolderInfo, now: SystemTime) -> bool {
+    match holder.remaining {
+        Some(remaining) => remaining.is_zero(),
+        // The store doesn't report its time, so we only have the holder's timestamps. Those aren't
+        // updated under a ticket.
+        None => holder.ticket.is_none() && between(holder.expires_at, now) > USUAL_SKEW,
     }
 }

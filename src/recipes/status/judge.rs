@@ -19,7 +19,7 @@ use crate::recipes::status::verdict::{Health, JobStatus};
 
 /// How far a host's timestamp may differ from the store's when neither clock is wrong. A bucket's
 /// timestamps have one-second resolution, and lag by a few seconds.
-const USUAL_SKEW: Duration = Duration::from_secs(10);
+pub(super) const USUAL_SKEW: Duration = Duration::from_secs(10);
 
 /// `once_per` tolerates a skew of half a period between the host's clock and the store's, clamped
 /// to these bounds.

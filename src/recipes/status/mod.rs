@@ -32,7 +32,7 @@ pub use crate::recipes::status::verdict::{
     Health, JobStatus, LockHealth, LockStatus, Overview, PeriodOutcome, PeriodVerdict, Wait,
 };
 #[doc(hidden)]
-pub use crate::recipes::status::waits::{announce_wait, jobs_of_waiters};
+pub use crate::recipes::status::waits::{announce_wait, jobs_of_waiters, withdraw_wait};
 
 /// The maximum number of jobs to read concurrently.
 const CONCURRENT_JOBS: usize = 64;
@@ -248,7 +248,7 @@ impl StatusQuery {
             format!("{:?} has no schedule, so `status` cannot tell whether it is late", info.name);
         let hint = "set the maximum age of its last success in the option succeeded_within \
                     (--succeeded-within in the CLI); for a lock or an election, use held_at_most \
-                    or has_leader";
+                    or has_leader (--held-at-most, --has-leader)";
         Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(hint))
     }
 

@@ -80,9 +80,9 @@ pub struct JobStatus {
     /// The locks that a scheduled job is waiting for, through nested `leaselock` commands.
     ///
     /// A wait appears after about two seconds, and doesn't affect the job's health. If the waiting
-    /// command is killed with SIGKILL and the job goes on, the wait remains for about 15 seconds.
-    /// With [`succeeded_within`](super::StatusQuery::succeeded_within), only a job that needs
-    /// attention is checked for waits.
+    /// command dies with no chance to clean up and the job goes on, the wait remains for about 15
+    /// seconds. With [`succeeded_within`](super::StatusQuery::succeeded_within), only a job that
+    /// needs attention is checked for waits.
     pub waiting_for: Vec<Wait>,
     /// The time used as "now" to evaluate the job.
     #[serde(skip)]

@@ -14,9 +14,9 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::{StreamExt, TryStreamExt, stream};
-use leaselock::inspect::{ListedName, LockInfo, LockState, Owner};
+use leaselock::inspect::{ListedName, LockInfo, LockState, Owner, this_host};
 use leaselock::once::JOBS_FOLDER;
-use leaselock::{ErrorKind, FencingToken, HeldLock, HolderId, Payload, Result, Store};
+use leaselock::{ErrorKind, FencingToken, HeldLock, HolderId, Lock, Payload, Result, Store};
 use serde::{Deserialize, Serialize};
 
 use crate::recipes::status::holds::{Holds, held_for};
@@ -31,7 +31,8 @@ const SEPARATOR: &str = "/=waiting/";
 /// record per process would make the listing grow forever.
 const SLOTS: usize = 8;
 
-/// A killed waiter is still reported until this has passed. A live one writes three times per TTL.
+/// A waiter that died along with its watchdog is still reported until this has passed. A live one
+/// writes three times per TTL.
 const TTL: Duration = Duration::from_secs(15);
 
 /// A wait record that the listing dates earlier than this has no live holder. This exceeds the TTL
@@ -69,6 +70,31 @@ pub fn announce_wait(store: &Store, job: HeldLock, locks: Vec<String>) -> BoxFut
         if let Err(error) = keep_announcing(store, &job.name, &wanted).await {
             tracing::debug!(job = job.name, %error, "`status` will not show this wait");
         }
+    })
+}
+
+/// Ends the wait that the dead process `pid` on this host announced for `job`, without waiting for
+/// its lease to expire.
+///
+/// # Errors
+/// Fails if a wait record can't be read or written.
+#[doc(hidden)]
+pub fn withdraw_wait<'a>(store: &'a Store, job: &'a str, pid: u32) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        for slot in 0..SLOTS {
+            let record = wait_record(store, job, slot);
+            let info = record.inspect().await?;
+            // Slots are taken in order, so the remaining ones have never been used either.
+            if info.state == LockState::Absent {
+                break;
+            }
+            if let Some(holder) = info.holders.first()
+                && (holder.owner.host.as_str(), holder.owner.pid) == (this_host(), Some(pid))
+            {
+                return record.expire(&[holder.id]).await;
+            }
+        }
+        Ok(())
     })
 }
 
@@ -178,8 +204,7 @@ async fn keep_announcing(store: &Store, job: &str, wanted: &Wanted) -> Result<()
     let payload = Payload::from_serialize(wanted)?;
     loop {
         for slot in 0..SLOTS {
-            let lock = store.lock(format!("{}{slot}", folder_of(job)));
-            match lock.ttl(TTL).queue(false).payload(payload.clone()).try_acquire().await {
+            match wait_record(store, job, slot).payload(payload.clone()).try_acquire().await {
                 Ok(guard) => {
                     guard.lost().await;
                     break;
@@ -217,6 +242,10 @@ async fn read(store: &Store, record: &str) -> Option<Announcement> {
         waiter: holder.owner.clone(),
         since: holder.acquired_at,
     })
+}
+
+fn wait_record(store: &Store, job: &str, slot: usize) -> Lock {
+    store.lock(format!("{}{slot}", folder_of(job))).ttl(TTL).queue(false)
 }
 
 fn folder_of(job: &str) -> String {

@@ -12,7 +12,7 @@ use object_store::ObjectStoreExt;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use super::hosts::{new_job, new_process, process_ahead, time, world_at};
+use super::hosts::{new_job, new_process, time, world_at};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -217,22 +217,20 @@ async fn next_due_time_skips_a_run_in_progress_but_not_a_failed_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn long_hold_is_found_whatever_the_clock_of_its_holder() {
-    for ahead in [0, 7200, -7200] {
-        let world = world_at(START);
-        let health =
-            async || only_lock(query(&world).await.held_at_most("orders", 5 * MINUTE)).await.health;
-        assert_eq!(health().await, LockHealth::Absent);
+async fn hold_is_overdue_from_its_limit_until_its_release() {
+    let world = world_at(START);
+    let health =
+        async || only_lock(query(&world).await.held_at_most("orders", 5 * MINUTE)).await.health;
+    assert_eq!(health().await, LockHealth::Absent);
 
-        let lock = process_ahead(&world, ahead).await.store.lock("orders");
-        let guard = lock.acquire().await.expect("is free");
-        world.clock.pass(4 * MINUTE).await;
-        assert_eq!(health().await, LockHealth::Held, "{ahead}");
-        world.clock.pass(2 * MINUTE).await;
-        assert_eq!(health().await, LockHealth::Overdue, "{ahead}");
-        guard.release().await.expect("releases");
-        assert_eq!(health().await, LockHealth::Free);
-    }
+    let lock = new_process(&world).await.store.lock("orders");
+    let guard = lock.acquire().await.expect("is free");
+    world.clock.pass(4 * MINUTE).await;
+    assert_eq!(health().await, LockHealth::Held);
+    world.clock.pass(2 * MINUTE).await;
+    assert_eq!(health().await, LockHealth::Overdue);
+    guard.release().await.expect("releases");
+    assert_eq!(health().await, LockHealth::Free);
 }
 
 #[tokio::test(start_paused = true)]
