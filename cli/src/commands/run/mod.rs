@@ -14,7 +14,7 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use crate::acquire::request;
+use crate::acquire::{nested, request};
 use crate::args::{ElectArgs, GlobalArgs, RunArgs, StopArgs};
 use crate::config::open;
 use crate::output::exit::{self, CliError};
@@ -137,6 +137,7 @@ fn run_supervisor(job: &Job<'_>, watchdog: &WatchdogHandle) -> u8 {
 /// The watchdog's main function. It only gets past `serve` if the supervisor crashed, and then
 /// cleans up on the supervisor's behalf.
 pub(super) async fn run_watchdog(job: &Job<'_>, watchdog: &Watchdog) -> Result<u8, CliError> {
+    let supervisor = std::os::unix::process::parent_id();
     let served = watchdog.serve(&job.name, &job.args.command, job.policy).await;
     let Leftovers { holders: holders_to_free, tickets, item } = served.map_err(watchdog_error)?;
 
@@ -152,6 +153,9 @@ pub(super) async fn run_watchdog(job: &Job<'_>, watchdog: &Watchdog) -> Result<u
         job.free_after_crash(&stores, &holders_to_free).await;
     } else if !tickets.is_empty() {
         job.free_after_crash(&open::open_all(job.global).await?, &tickets).await;
+    }
+    if holders_to_free.is_empty() {
+        nested::withdraw_wait(job.global, supervisor).await;
     }
     Ok(0)
 }
