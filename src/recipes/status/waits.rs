@@ -16,7 +16,9 @@ use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::{StreamExt, TryStreamExt, stream};
 use leaselock::inspect::{ListedName, LockInfo, LockState, Owner, this_host};
 use leaselock::once::JOBS_FOLDER;
-use leaselock::{ErrorKind, FencingToken, HeldLock, HolderId, Lock, Payload, Result, Store};
+use leaselock::{
+    ErrorKind, FencingToken, HeldLock, HolderId, Lock, LockOptions, Payload, Result, Store,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::recipes::status::holds::{Holds, held_for};
@@ -245,7 +247,9 @@ async fn read(store: &Store, record: &str) -> Option<Announcement> {
 }
 
 fn wait_record(store: &Store, job: &str, slot: usize) -> Lock {
-    store.lock(format!("{}{slot}", folder_of(job))).ttl(TTL).queue(false)
+    let mut options = LockOptions::new();
+    options.is_internal = true;
+    store.lock(format!("{}{slot}", folder_of(job))).options(options).ttl(TTL).queue(false)
 }
 
 fn folder_of(job: &str) -> String {
