@@ -18,6 +18,7 @@ use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use futures::future::{BoxFuture, FutureExt, try_join};
+use futures::lock::Mutex;
 use futures::{StreamExt, TryStreamExt, stream};
 use leaselock::inspect::{Kind, ListedName, LockInfo, LockState};
 use leaselock::once::{Forget, JOBS_FOLDER};
@@ -48,7 +49,7 @@ pub struct StatusQuery {
     locks: LockChecks,
 }
 
-/// What a listing of the markers led to.
+/// The jobs that a name or a folder matched, and the wait records that were listed with them.
 struct Found {
     jobs: Vec<JobStatus>,
     wait_records: Vec<ListedName>,
@@ -165,24 +166,21 @@ impl StatusQuery {
         let names = if self.names.is_empty() { &everything } else { self.names.as_slice() };
         self.check_age(names)?;
 
+        let folder_turn = &Mutex::new(());
+        // `buffered` keeps the order, so the error is that of the first name that has one.
+        let judge =
+            |name: String| async move { self.judge_name_or_prefix(&name, folder_turn).await };
+        let found: Vec<Found> = stream::iter(names.to_vec())
+            .map(judge)
+            .buffered(CONCURRENT_JOBS)
+            .boxed()
+            .try_collect()
+            .await?;
         let mut jobs = BTreeMap::new();
         let mut wait_records = Vec::new();
-        for name in names {
-            let mut found = Vec::new();
-            if !is_prefix(name) {
-                found.extend(or_unreadable(name, self.judge_named(name).await)?);
-            }
-            if self.succeeded_within.is_none() {
-                let folder = if is_prefix(name) { name.clone() } else { format!("{name}/") };
-                let listed = self.judge_folder(&folder).await?;
-                found.extend(listed.jobs);
-                wait_records.extend(listed.wait_records);
-            }
-            if found.is_empty() && !name.is_empty() {
-                self.refuse_batch(name).await?;
-                found.push(judge::absent(name, self.succeeded_within));
-            }
-            jobs.extend(found.into_iter().map(|job| (job.name.clone(), job)));
+        for of_name in found {
+            jobs.extend(of_name.jobs.into_iter().map(|job| (job.name.clone(), job)));
+            wait_records.extend(of_name.wait_records);
         }
 
         let mut jobs: Vec<_> = jobs.into_values().collect();
@@ -192,6 +190,25 @@ impl StatusQuery {
         // Finding no jobs is a problem, or a monitor with a mistyped store URL would never alert.
         let is_ok = !jobs.is_empty() && jobs.iter().all(|job| job.is_ok);
         Ok(Overview { is_ok, jobs, locks: Vec::new() })
+    }
+
+    async fn judge_name_or_prefix(&self, name: &str, folder_turn: &Mutex<()>) -> Result<Found> {
+        let mut found = Vec::new();
+        let mut wait_records = Vec::new();
+        if !is_prefix(name) {
+            found.extend(or_unreadable(name, self.judge_named(name).await)?);
+        }
+        if self.succeeded_within.is_none() {
+            let folder = if is_prefix(name) { name.to_owned() } else { format!("{name}/") };
+            let listed = self.judge_folder(&folder, folder_turn).await?;
+            found.extend(listed.jobs);
+            wait_records = listed.wait_records;
+        }
+        if found.is_empty() && !name.is_empty() {
+            self.refuse_batch(name).await?;
+            found.push(judge::absent(name, self.succeeded_within));
+        }
+        Ok(Found { jobs: found, wait_records })
     }
 
     fn check_age(&self, names: &[String]) -> Result<()> {
@@ -252,13 +269,15 @@ impl StatusQuery {
         Err(Error::new(ErrorKind::InvalidOptions, message).with_hint(hint))
     }
 
-    async fn judge_folder(&self, folder: &str) -> Result<Found> {
+    async fn judge_folder(&self, folder: &str, turn: &Mutex<()>) -> Result<Found> {
         let listed: Vec<_> = self.store.listing(marker_of(folder)).names().try_collect().await?;
         let (wait_records, markers): (Vec<_>, Vec<_>) =
             listed.into_iter().partition(|record| waits::job_of(&record.name).is_some());
         let found: Vec<_> =
             markers.iter().map(|marker| marker.name[JOBS_FOLDER.len()..].to_owned()).collect();
 
+        // Read one folder's jobs at a time, or many folders could queue thousands of requests.
+        let _turn = turn.lock().await;
         let judge = |name: String| {
             let status = self.clone();
             async move { or_unreadable(&name, status.judge_listed(&name).await) }
