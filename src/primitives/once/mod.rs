@@ -18,6 +18,7 @@ mod key_check;
 #[cfg(feature = "schedule")]
 mod periods;
 mod run;
+mod seen;
 mod success;
 
 use std::fmt;
@@ -25,6 +26,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use proto::machine::{Snapshot, Wait};
 use proto::record::fingerprint::Fingerprint;
@@ -51,6 +53,8 @@ pub use crate::primitives::once::key_check::check_key;
 use crate::primitives::once::periods::{EarlyCall, Entered, PeriodCall, WARNINGS};
 pub use crate::primitives::once::run::Run;
 use crate::primitives::once::run::RunSettings;
+use crate::primitives::once::seen::ReadAhead;
+pub use crate::primitives::once::seen::Seen;
 use crate::primitives::once::success::DEFAULT_RECORD_TIMEOUT;
 pub use crate::primitives::once::success::Recording;
 pub(crate) use crate::primitives::once::success::UnrecordedSuccesses;
@@ -655,7 +659,7 @@ impl Once {
     /// # }
     /// ```
     pub async fn start(&self) -> Result<Start> {
-        self.boxed_contend(Wait::Forever).await
+        self.boxed_contend(Wait::Forever, None).await
     }
 
     /// [Starts](Self::start) a run unless the work is done, without waiting.
@@ -684,7 +688,7 @@ impl Once {
     /// # }
     /// ```
     pub async fn try_start(&self) -> Result<Start> {
-        self.boxed_contend(Wait::Try).await
+        self.boxed_contend(Wait::Try, None).await
     }
 
     /// [Starts](Self::start) a run unless the work is done, waiting for at most `limit`.
@@ -717,11 +721,8 @@ impl Once {
     /// # }
     /// ```
     pub async fn start_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<Start> {
-        self.boxed_contend(Wait::from_timeout(
-            limit.into(),
-            self.target.client.store.clock.now().boot,
-        ))
-        .await
+        let wait = Wait::from_timeout(limit.into(), self.target.client.store.clock.now().boot);
+        self.boxed_contend(wait, None).await
     }
 
     /// Reads the key's record once and returns its state.
@@ -830,17 +831,17 @@ impl Once {
         Arc::clone(&self.target.client)
     }
 
-    fn boxed_contend(&self, wait: Wait) -> BoxFuture<'_, Result<Start>> {
+    fn boxed_contend(&self, wait: Wait, seen: Option<Snapshot>) -> BoxFuture<'_, Result<Start>> {
         Box::pin(async move {
             // Keep the record cached. `contend` inspects the version that its acquisition saw,
             // which calls for other keys could otherwise evict in between. An invalid key is
             // reported by `contend`.
             let _record = self.target.record();
             let Some(call) = self.target.begin_call(&self.options) else {
-                return self.contend(wait).await;
+                return self.contend(wait, seen).await;
             };
 
-            let contending = Box::pin(self.contend(wait));
+            let contending = Box::pin(self.contend(wait, seen));
             let start = self.target.reporting_wait(Some(&call), wait, contending).await?;
             if let Start::Run(run) = &start {
                 run.guard().state.report_acquired(&call);
@@ -850,7 +851,7 @@ impl Once {
     }
 
     /// Acquires the key, unless it already has a result.
-    async fn contend(&self, wait: Wait) -> Result<Start> {
+    async fn contend(&self, wait: Wait, mut first_read: Option<Snapshot>) -> Result<Start> {
         // Reject an invalid retention now, rather than after the work has run.
         let retention = self.retention.map(check_retention).transpose()?;
         if retention.is_some() && !self.options.store_clock {
@@ -879,7 +880,7 @@ impl Once {
         let called = self.target.client.store.clock.now().boot;
         loop {
             let wait = self.target.wait_without_check(wait, called);
-            let seen = self.wait_until_allowed(wait, None).await?;
+            let seen = self.wait_until_allowed(wait, first_read.take()).await?;
             let round = self.acquire(wait, seen).await?;
 
             // Reject a scheduled key. Its result would belong to one particular period, and ours
@@ -1089,6 +1090,33 @@ impl Once {
             );
             Error::new(ErrorKind::ResultMissing, message).caused_by(error)
         })
+    }
+}
+
+/// Lets a batch send a start's first read ahead of time. Not for scheduled jobs.
+#[doc(hidden)]
+impl Once {
+    /// Reads the record, as [`try_start`](Self::try_start) would.
+    pub fn read(&self) -> BoxFuture<'_, Result<Seen>> {
+        Box::pin(Seen::read(&self.target, &self.options))
+    }
+
+    /// Like [`read`](Self::read), but sends the request together with the success of `run`, which
+    /// belongs to another key. The channel closes if the read fails or the run has no success.
+    pub fn read_with(self, run: &mut Run) -> oneshot::Receiver<Seen> {
+        let (reply_to, reply) = oneshot::channel();
+        run.set_read_ahead(ReadAhead { target: self.target, options: self.options, reply_to });
+        reply
+    }
+
+    /// Returns the record that this process last read or wrote. Sends no request.
+    pub fn last_seen(&self) -> Option<Seen> {
+        Seen::last(&self.target)
+    }
+
+    /// Like [`try_start`](Self::try_start), but skips the first read if `seen` is recent.
+    pub fn try_start_after(&self, seen: &Seen) -> BoxFuture<'_, Result<Start>> {
+        self.boxed_contend(Wait::Try, seen.snapshot_for(&self.target))
     }
 }
 

@@ -18,6 +18,7 @@ use crate::driver::LockTarget;
 use crate::lease::events::End;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
+use crate::primitives::once::seen::ReadAhead;
 use crate::primitives::once::success::{Recording, UnrecordedSuccesses};
 use crate::runtime::clock::WallTime;
 use crate::runtime::log_queue;
@@ -48,6 +49,7 @@ pub(super) struct RunSettings {
 pub struct Run {
     guard: LockGuard,
     settings: Box<RunSettings>,
+    read_ahead: Option<Box<ReadAhead>>,
 }
 
 impl fmt::Debug for Run {
@@ -60,7 +62,11 @@ impl Run {
     pub(super) fn new(guard: LockGuard, settings: RunSettings) -> Self {
         // The work counts as unfinished until the run is ended explicitly.
         guard.state.on_work_begun();
-        Self { guard, settings: Box::new(settings) }
+        Self { guard, settings: Box::new(settings), read_ahead: None }
+    }
+
+    pub(super) fn set_read_ahead(&mut self, read: ReadAhead) {
+        self.read_ahead = Some(Box::new(read));
     }
 
     /// Returns the guard for the run's lease, which provides the fencing token.
@@ -106,7 +112,10 @@ impl Run {
         // Only this caller gets the serializer's message.
         let cause = result.as_ref().err().and_then(Error::source).map(ToString::to_string);
         let completion = self.completion(result);
-        let Self { guard, settings } = self;
+        let Self { guard, settings, read_ahead } = self;
+        if let Some(read) = read_ahead {
+            read.start();
+        }
         let missing = match &completion.result {
             StoredResult::Missing(why) => Some(result_missing(&settings.target.name, why)),
             StoredResult::Value(_) => None,
