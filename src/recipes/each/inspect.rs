@@ -191,12 +191,11 @@ fn failure_in(info: LockInfo, item: String) -> Option<Failure> {
 pub(super) async fn pending(settings: &Settings, items: &Items) -> Result<Vec<Index>> {
     // Fail if the batch's record can't be read, as a real call would.
     let own_record = BatchRecord::new(settings).read().await?;
-    let is_done = Survey::new(settings, items).known_done(&own_record).await?;
-    let unknown = items.indices().filter(|&index| !is_done[index as usize]).collect();
+    let preview = Survey::new(settings, items).preview(&own_record).await?;
 
     let now = settings.store.clock().now().wall;
-    let mut pending = Vec::new();
-    let mut records = read_items(settings, items, unknown);
+    let mut pending = preview.new;
+    let mut records = read_items(settings, items, preview.to_read);
     while let Some((index, info)) = records.try_next().await? {
         let is_given_up = settings.max_attempts.is_some_and(|limit| info.attempts >= limit);
         if !is_given_up && done_until(&info, now).is_none() {
