@@ -134,8 +134,7 @@ impl Agenda {
         }
 
         // Skipping only saves requests if a survey will follow.
-        let may_survey = self.are_many(self.queue.len() + self.skipped.len());
-        if self.collisions_until_listing == Some(0) && self.queue.len() > 2 && may_survey {
+        if self.collisions_until_listing == Some(0) && self.queue.len() > 2 && self.may_survey() {
             return Step::List;
         }
         let must_poll = self.waits || self.held_in_a_row < self.busy.len();
@@ -145,6 +144,39 @@ impl Agenda {
             None if self.postponed.is_empty() => Step::End,
             None => Step::AwaitTeam,
         }
+    }
+
+    /// Returns the items that will be tried after that of the current [`Step::Try`], unless the
+    /// worker jumps or lists.
+    pub(super) fn following(&self) -> impl Iterator<Item = Index> + '_ {
+        let list = if self.queue.is_empty() { &self.busy } else { &self.queue };
+        list.iter().skip(1).copied()
+    }
+
+    /// Returns the item that will be tried after the one that has just been claimed, if known.
+    pub(super) fn next_to_try(&self) -> Option<Index> {
+        if self.is_waiting() { self.busy.front() } else { self.queue.front() }.copied()
+    }
+
+    /// Whether the item is probably new, in which case reading it early would tell us nothing. A
+    /// short list is never listed, so we can't tell.
+    pub(super) fn seems_new(&self, index: Index) -> bool {
+        let has_listed = self.are_many(self.listed.len());
+        has_listed
+            && !self.is_waiting()
+            && !self.was_claimed(index)
+            && self.listed[index as usize].is_none()
+    }
+
+    /// Ends a [`Step::Try`] whose item is known to be done without a request. That's no collision.
+    pub(super) fn on_known_done(&mut self) {
+        self.held_in_a_row = 0;
+        self.queue.pop_front().or_else(|| self.busy.pop_front());
+    }
+
+    /// Ends a [`Step::Try`] without a request, by moving its queued item to the polled ones.
+    pub(super) fn on_deferred(&mut self) {
+        self.busy.extend(self.queue.pop_front());
     }
 
     /// Handles the outcome of [`Step::Try`]. `random` must return a number between 0 and 1.
@@ -257,13 +289,15 @@ impl Agenda {
     }
 
     /// Handles the outcome of [`Step::Survey`]. Returns how many more items are now known to be
-    /// done.
-    pub(super) fn on_surveyed(&mut self, is_done: impl Fn(Index) -> bool) -> usize {
+    /// done. `position` is where in the remaining items to continue, between 0 and 1.
+    pub(super) fn on_surveyed(&mut self, is_done: impl Fn(Index) -> bool, position: f64) -> usize {
         let before = self.skipped.len() + self.busy.len();
         self.busy.retain(|&index| !is_done(index));
         self.skipped.retain(|&index| !is_done(index));
         let done = before - self.skipped.len() - self.busy.len();
         self.skipped.sort_unstable();
+        let first = position * self.skipped.len() as f64;
+        self.skipped.rotate_left(first as usize);
         self.queue.extend(self.skipped.drain(..));
 
         // Require a collision before the next listing, or it could skip the whole queue again
@@ -306,9 +340,16 @@ impl Agenda {
     /// tried.
     ///
     /// We stop looking after a few items. In a rerun every item has been tried, so we'd otherwise
-    /// read them all before running any.
-    pub(super) fn may_find_new(&self) -> bool {
-        self.queue.len() > 1 && self.busy.len() < FEW
+    /// read them all before running any. In a long list, the `team_size` workers of a call look at
+    /// different items, so each needs to look at fewer.
+    pub(super) fn may_find_new(&self, team_size: usize) -> bool {
+        let lookers = if self.are_many(self.listed.len()) { team_size } else { 1 };
+        self.queue.len() > 1 && self.busy.len() * lookers < FEW
+    }
+
+    /// Whether so many items are left that a survey could still be worthwhile.
+    pub(super) fn may_survey(&self) -> bool {
+        self.are_many(self.queue.len() + self.skipped.len())
     }
 
     fn are_many(&self, count: usize) -> bool {

@@ -14,6 +14,7 @@ use leaselock::{Error, ErrorKind, FencingToken, Result};
 use crate::recipes::each::agenda::{Agenda, Step, TryOutcome};
 use crate::recipes::each::blame::{AttemptHistory, Blame, Decision, Others};
 use crate::recipes::each::items::{Index, Items};
+use crate::recipes::each::lookahead::Lookahead;
 use crate::recipes::each::record::{BatchRecord, Notes};
 use crate::recipes::each::report::{Failure, Progress, Report, describe, last_reason};
 use crate::recipes::each::settings::Settings;
@@ -49,6 +50,7 @@ pub struct Batch {
     stage: Stage,
     agenda: Agenda,
     survey: Survey,
+    lookahead: Lookahead,
     blame: Blame,
 
     /// The item that `next` last returned, kept until we know how its run ended.
@@ -130,6 +132,7 @@ impl Batch {
             stage: Stage::Joining,
             agenda: Agenda::new(items.len(), settings.waits),
             survey: Survey::new(&settings, &items),
+            lookahead: Lookahead::new(&settings, &items),
             blame: Blame::new(&settings, team.is_some()),
             running: None,
             record_of_running: None,
@@ -256,8 +259,7 @@ impl Batch {
     // Joining and leaving the batch.
 
     async fn join(&mut self) -> Result<()> {
-        self.record.join(&self.items).await?;
-        let info = self.record.read().await?;
+        let info = self.record.join(&self.items).await?;
         self.token_at_start = info.token;
 
         let Self { items, record, .. } = self;
@@ -341,6 +343,7 @@ impl Batch {
             return;
         }
 
+        self.lookahead.on_no_success();
         let token = self.own_tokens.get(&running.index).copied();
         let history = self.last_seen(running.index).unwrap_or_default().history;
         match history.iter().rfind(|hold| Some(hold.token) == token) {
@@ -352,7 +355,10 @@ impl Batch {
                 self.given_up.extend(self.failed_here.remove_entry(&running.index));
                 return;
             }
-            Some(hold) => self.on_failure(running, describe(hold)),
+            Some(hold) => {
+                self.lookahead.on_failure_recorded(running.index);
+                self.on_failure(running, describe(hold));
+            }
             None => self.on_failure(running, "its outcome is not in the history".to_owned()),
         }
         self.agenda.add([running.index]);
@@ -396,6 +402,8 @@ impl Batch {
 
     async fn step(&mut self) -> Result<Option<Claim>> {
         match self.agenda.next_step() {
+            Step::Try(index) if self.is_done_in_team(index) => self.on_done_in_team(index),
+            Step::Try(index) if self.can_defer(index) => self.agenda.on_deferred(),
             Step::Try(index) => return self.try_item(index).await,
             Step::List if self.survey.has_abandoned_listing() => self.read_queue().await?,
             Step::List => self.list().await?,
@@ -411,6 +419,36 @@ impl Batch {
             Step::End => self.conclude().await,
         }
         Ok(None)
+    }
+
+    /// Whether a teammate has seen the item done, so that we needn't read it (hazard H80).
+    ///
+    /// This applies only to the last few items. Otherwise a team would never run a survey, and the
+    /// next call would find no summaries. We also read an item that we've run ourselves, to learn
+    /// whether the success is ours.
+    fn is_done_in_team(&self, index: Index) -> bool {
+        let Some(team) = &self.team else { return false };
+        let is_done = team.has_succeeded(index as usize) || team.was_done_earlier(index as usize);
+        is_done && !self.agenda.may_survey() && !self.own_tokens.contains_key(&index)
+    }
+
+    fn on_done_in_team(&mut self, index: Index) {
+        if self.agenda.is_waiting() {
+            self.blame.on_others_acting(Others::Succeeding, self.settings.now());
+        } else if self.team.as_ref().is_some_and(|team| team.has_succeeded(index as usize)) {
+            self.blame.on_others_seen(Others::Succeeding);
+        }
+        self.done += 1;
+        self.lookahead.discard(index);
+        self.agenda.on_known_done();
+    }
+
+    /// Whether a teammate has just failed the queued item, and we have no reason to think that we'd
+    /// do better. We then needn't read it until we poll.
+    fn can_defer(&self, index: Index) -> bool {
+        let has_failed = self.team.as_ref().is_some_and(|team| team.has_failed(index as usize));
+        let is_queued = !self.agenda.is_waiting() && !self.agenda.was_claimed(index);
+        has_failed && is_queued && self.settings.max_attempts.is_none() && self.blame.is_untested()
     }
 
     async fn try_item(&mut self, index: Index) -> Result<Option<Claim>> {
@@ -466,7 +504,7 @@ impl Batch {
         };
 
         let mut must_wait = was_polled && self.agenda.pauses_after(outcome);
-        self.agenda.on_tried(outcome, || self.settings.store.random());
+        self.on_tried(index, outcome, claim.as_mut());
         if matches!(outcome, TryOutcome::Claimed | TryOutcome::Done | TryOutcome::GivenUp) {
             self.failed_here.remove(&index);
         }
@@ -488,6 +526,38 @@ impl Batch {
         Ok(claim)
     }
 
+    /// Advances the agenda, and decides how far to read ahead.
+    fn on_tried(&mut self, index: Index, outcome: TryOutcome, claim: Option<&mut Claim>) {
+        let was_polled = self.agenda.is_waiting();
+        let has_met_worker = matches!(outcome, TryOutcome::Held | TryOutcome::Conflict);
+        match outcome {
+            _ if has_met_worker => self.lookahead.on_worker_met(),
+            // Every worker must read every item that has failed, in order to report it.
+            TryOutcome::GivenUp => self.lookahead.widen(index, 4),
+            TryOutcome::LeftToOthers if !self.blame.may_be_waiting_for_others(was_polled) => {
+                // We can't give up on any polled item until a whole pass has found them all idle.
+                self.lookahead.widen(index, if was_polled { 32 } else { 4 });
+            }
+            TryOutcome::Done if !was_polled && !self.agenda.may_survey() => {
+                self.lookahead.widen(index, 2);
+            }
+            _ => {}
+        }
+
+        // Don't jump away from items that we've already read. While a team looks for a new item,
+        // its workers also keep their places, which are already apart.
+        let is_next_read =
+            self.agenda.following().next().is_some_and(|it| self.lookahead.has_read(it));
+        let is_looking = outcome == TryOutcome::LeftToOthers && self.blame.is_untested();
+        let stays = (is_next_read && !has_met_worker) || (is_looking && self.team.is_some());
+        self.agenda.on_tried(outcome, || if stays { 0.0 } else { self.settings.store.random() });
+
+        if let Some(claim) = claim {
+            let next = self.agenda.next_to_try().filter(|&next| !self.is_done_in_team(next));
+            self.lookahead.on_claimed(index, &mut claim.run, next);
+        }
+    }
+
     /// Starts the item without waiting, if this worker may make its next attempt.
     async fn try_start(&mut self, index: Index) -> Result<Tried> {
         let mut once = self.settings.once(&self.items.key(&self.settings.prefix, index));
@@ -495,12 +565,19 @@ impl Batch {
             once = once.retry_after(time);
         }
 
+        let following = self.agenda.following().take(self.lookahead.window() - 1);
+        let is_worth_reading = |&it: &Index| {
+            !self.agenda.seems_new(it) && !self.is_done_in_team(it) && !self.can_defer(it)
+        };
+        let following = following.filter(is_worth_reading).collect();
+        let seen = self.lookahead.take(index, following).await?;
+
         // We must `judge` an item's earlier attempts before adding one. So set the limit to cover
         // only those already judged. If there have been more, `once` fails with `GaveUp` and gives
         // us the record to judge.
         let mut limit = self.blame.free_attempts(self.settings.now());
         loop {
-            let error = match once.clone().max_attempts(limit).try_start().await {
+            let error = match once.clone().max_attempts(limit).try_start_after(&seen).await {
                 Err(error) if error.kind() == ErrorKind::GaveUp => error,
                 outcome => return outcome.map(Tried::Started),
             };
@@ -536,7 +613,8 @@ impl Batch {
         if history.recent_failures > 0 && !history.was_tried_here {
             self.blame.on_others_seen(Others::Working);
         }
-        self.blame.decision(history, self.agenda.may_find_new(), self.settings.now())
+        let may_find_new = self.agenda.may_find_new(self.team.as_ref().map_or(1, |it| it.size()));
+        self.blame.decision(history, may_find_new, self.settings.now())
     }
 
     fn on_started(&mut self, index: Index, run: Run) -> Claim {
@@ -554,6 +632,11 @@ impl Batch {
 
     fn on_found_done(&mut self, index: Index, done: &Completed, was_polled: bool) {
         self.done += 1;
+        if let Some(team) = &self.team
+            && !self.is_during_call(done.at)
+        {
+            team.note_done_earlier(index as usize);
+        }
         if self.own_tokens.remove(&index) == Some(done.token) {
             // Our own success was recorded in the background.
             self.on_success(index);
@@ -566,7 +649,7 @@ impl Batch {
 
     async fn list(&mut self) -> Result<()> {
         let prefix = &self.settings.prefix;
-        match self.survey.list().await {
+        match self.survey.list(self.team.as_ref().map(|team| team.listing())).await {
             Ok(ListOutcome::Complete { writes, names }) => self.agenda.on_listed(writes, names),
             // The agenda repeats the step, and we then read the queue instead.
             Ok(ListOutcome::TooLong) => {}
@@ -595,7 +678,10 @@ impl Batch {
         match self.survey.poll(&self.record, self.agenda.to_survey(), waited).await {
             Ok(Polled::Known(done)) => {
                 let is_done = |index| done[index as usize];
-                self.done += self.agenda.on_surveyed(is_done);
+                // Spread the team over the remaining items, as at the start.
+                let team = self.team.as_ref();
+                let position = team.map_or(0.0, |team| team.number() as f64 / team.size() as f64);
+                self.done += self.agenda.on_surveyed(is_done, position);
                 self.failed_here.retain(|&index, _| !is_done(index));
                 self.waiting_since = None;
             }
@@ -618,7 +704,7 @@ impl Batch {
         let message = "the survey of a batch failed, so this worker reads each key";
         tracing::warn!(prefix = self.settings.prefix, %error, "{message}");
         self.agenda.stop_listing();
-        self.agenda.on_surveyed(|_| false);
+        self.agenda.on_surveyed(|_| false, 0.0);
         Ok(())
     }
 
@@ -654,6 +740,7 @@ impl Batch {
         let (shortest, longest) = self.settings.options.polling.bounds();
         let pause = (self.waited() / PAUSE_DIVISOR).max(at_least).max(shortest).min(longest);
         self.paused_until = Some(now.plus(pause));
+        self.lookahead.reset();
     }
 
     fn tell_observer(&mut self) {

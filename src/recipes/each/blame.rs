@@ -153,7 +153,7 @@ impl Blame {
         may_find_new: bool,
         now: BootTime,
     ) -> Decision {
-        let is_untested = !self.has_succeeded && self.streak.is_none();
+        let is_untested = self.is_untested();
         // Some untested worker has to go first, or none would ever become sound. With an attempt
         // limit, allow that only in a repetition. While the batch is still running, other workers
         // may be sound, and a broken worker would use up an item each time it was restarted.
@@ -181,7 +181,11 @@ impl Blame {
                 // earlier attempts.
                 AttemptHistory { was_tried_here: true, .. } => Decision::GiveUp,
                 AttemptHistory { recent_failures: 0, .. } => Decision::Try,
-                AttemptHistory { recent_failures: 1, .. } if is_untested => Decision::Try,
+                AttemptHistory { recent_failures: 1, was_tried_in_call: false, .. }
+                    if is_untested =>
+                {
+                    Decision::Try
+                }
                 _ if self.has_succeeded => Decision::Try,
                 _ => Decision::GiveUp,
             };
@@ -207,6 +211,12 @@ impl Blame {
     /// Whether the worker is doubtful, and no probe is due.
     fn must_skip_retries(&self, now: BootTime) -> bool {
         self.is_doubtful() && self.streak.as_ref().is_some_and(|it| now < it.next_probe)
+    }
+
+    /// Whether the worker leaves items in order to give other workers time, rather than to look for
+    /// one to start with. Reading faster would then only cost requests, or cut that time short.
+    pub(super) fn may_be_waiting_for_others(&self, is_polling: bool) -> bool {
+        !self.is_untested() || (is_polling && self.max_attempts.is_some())
     }
 
     pub(super) fn has_succeeded(&self) -> bool {
@@ -282,6 +292,10 @@ impl Blame {
 
     fn is_doubtful(&self) -> bool {
         self.streak.as_ref().is_some_and(|it| it.failures >= DOUBTFUL_AFTER)
+    }
+
+    pub(super) fn is_untested(&self) -> bool {
+        !self.has_succeeded && self.streak.is_none()
     }
 
     fn is_sound(&self) -> bool {

@@ -12,8 +12,11 @@ mod agenda;
 mod batch;
 mod blame;
 mod estimate;
+mod bulletin;
 mod inspect;
 mod items;
+mod lister;
+mod lookahead;
 mod names;
 mod record;
 mod report;
@@ -36,9 +39,11 @@ use leaselock::{Error, ErrorKind, LockGuard, LockOptions, Result, Store, escape}
 
 pub use crate::recipes::each::batch::{Batch, Claim};
 pub use crate::recipes::each::estimate::{Estimate, Estimator};
+pub use crate::recipes::each::bulletin::{Bulletin, Turn};
 pub use crate::recipes::each::inspect::{BatchInfo, RunningItem};
 use crate::recipes::each::items::Index;
 pub use crate::recipes::each::items::Items;
+pub use crate::recipes::each::lister::words_for_listing;
 pub(crate) use crate::recipes::each::names::NEW_PREFIX_HINT;
 pub use crate::recipes::each::names::Part;
 use crate::recipes::each::record::BatchRecord;
@@ -375,7 +380,8 @@ impl Each {
 
     /// Returns the items that are neither done nor given up, in list order.
     ///
-    /// This is a dry run: it writes nothing, and skips the same reads that a real call would skip.
+    /// This is a dry run: it writes nothing. It skips the same reads that a real call would skip,
+    /// and also those of items that the listing lacks.
     ///
     /// # Errors
     /// Any error from [`start`](Self::start) or [`Batch::next`].

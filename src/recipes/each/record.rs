@@ -76,12 +76,14 @@ impl BatchRecord {
         inspect_readable(&self.lock).await
     }
 
-    /// Starts the batch by recording a plan for `items`, unless it has already started.
-    pub(super) async fn join(&self, items: &Items) -> Result<()> {
-        match self.once.start().await? {
-            Start::Run(run) => run.finish(&Plan { first_list_length: items.len() }).await,
-            Start::Done(_) => Ok(()),
+    /// Starts the batch by recording a plan for `items`, unless it has already started. Returns the
+    /// record as this left it.
+    pub(super) async fn join(&self, items: &Items) -> Result<LockInfo> {
+        let _cached = self.settings.store.keep_last_seen(self.lock.name());
+        if let Start::Run(run) = self.once.start().await? {
+            run.finish(&Plan { first_list_length: items.len() }).await?;
         }
+        Ok(self.last_seen())
     }
 
     /// Acquires the record in order to update its payload. Returns `None` if another worker holds

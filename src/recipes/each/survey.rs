@@ -29,22 +29,22 @@ use std::time::Duration;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use leaselock::clock::WallTime;
-use leaselock::inspect::{ListedName, LockInfo, LockState};
+use leaselock::inspect::{LockInfo, LockState};
 use leaselock::{FencingToken, LockGuard, Payload, Result};
 
 use crate::recipes::each::agenda::{FEW, Found, ListedWrite};
+use crate::recipes::each::bulletin::Bulletin;
 use crate::recipes::each::items::{Index, Items};
+use crate::recipes::each::lister::{Listed, Lister, NAMES_PER_READ};
 use crate::recipes::each::record::{BatchRecord, Notes};
-use crate::recipes::each::segments::{ListedRecord, Listing, Segment};
+use crate::recipes::each::segments::{Listing, Segment};
 use crate::recipes::each::settings::{CONCURRENT_READS, Settings};
 use crate::recipes::each::summary::{self, NEVER, Summary};
-
-/// At S3's prices, one read costs about as much as listing this many names.
-const NAMES_PER_READ: usize = 64;
 
 pub(super) struct Survey {
     settings: Settings,
     items: Items,
+    lister: Lister,
     last_listing: LastListing,
     /// The encoded summaries in the notes when the current wait began. `None` unless the last poll
     /// returned [`Polled::Wait`].
@@ -75,6 +75,13 @@ pub(super) enum Polled {
     ListAgain,
 }
 
+/// The outcome of [`Survey::preview`]. All other items are known to be done.
+pub(super) struct Preview {
+    /// The items that a complete listing lacks.
+    pub(super) new: Vec<Index>,
+    pub(super) to_read: Vec<Index>,
+}
+
 /// The result of the latest listing.
 ///
 /// Summaries are created and looked up by the segments of a [`Listing`], so we keep one only if it
@@ -102,6 +109,7 @@ impl Survey {
         Self {
             settings: settings.clone(),
             items: items.clone(),
+            lister: Lister::new(settings, items),
             last_listing: LastListing::WithoutVersions,
             summaries_before_wait: None,
             has_tried_item: false,
@@ -112,31 +120,18 @@ impl Survey {
         self.has_tried_item = true;
     }
 
-    /// Lists the batch's records.
-    pub(super) async fn list(&mut self) -> Result<ListOutcome> {
-        let folder = format!("{}/", self.settings.prefix);
-        let mut listing = self.settings.store.listing(&folder).names();
-        let mut writes = vec![None; self.items.len()];
-        let mut records = Vec::with_capacity(self.items.len());
-        let mut names = 0;
-        let mut has_versions = true;
-
-        while let Some(ListedName { name, etag, last_modified, .. }) = listing.try_next().await? {
-            names += 1;
-            if names > NAMES_PER_READ * self.items.len() {
-                self.last_listing = LastListing::Abandoned;
-                return Ok(ListOutcome::TooLong);
-            }
-            let index = name.strip_prefix(&folder).and_then(|escaped| self.items.find(escaped));
-            let Some(index) = index else { continue };
-
-            let etag = etag.unwrap_or_default();
-            has_versions &= !etag.is_empty();
-            let record = ListedRecord::new(index, &name, &etag, last_modified);
-            writes[index as usize] = Some(listed_write(record.hash));
-            records.push(record);
+    /// Lists the batch's records. `shared` is where the worker's team shares its listings.
+    pub(super) async fn list(&mut self, shared: Option<Bulletin<'_>>) -> Result<ListOutcome> {
+        let Listed { names, has_versions, records } = self.lister.list(shared).await?;
+        if self.lister.is_too_long(names) {
+            self.last_listing = LastListing::Abandoned;
+            return Ok(ListOutcome::TooLong);
         }
 
+        let mut writes = vec![None; self.items.len()];
+        for record in &records {
+            writes[record.index as usize] = Some(listed_write(record.hash));
+        }
         self.last_listing = if has_versions {
             // During the first run, each worker sees a different number of names. Count the items
             // that have no record yet, so that all workers still cut at the same places.
@@ -242,19 +237,34 @@ impl Survey {
         }
     }
 
-    /// Returns whether a worker would skip each item without reading it. `info` is the batch's
-    /// record. Writes nothing.
-    pub(super) async fn known_done(mut self, info: &LockInfo) -> Result<Vec<bool>> {
-        let notes = Notes::of(info);
-        let is_worth_listing = self.items.len() > FEW && !notes.summaries.is_empty();
-        if is_worth_listing && let Err(error) = self.list().await {
-            tracing::debug!(%error, "the keys of a batch cannot be listed, so each one is read");
+    /// Sorts out the items that a dry run needn't read. `info` is the batch's record. Writes
+    /// nothing.
+    ///
+    /// A lagging listing can make a finished item look new. That's harmless, because nothing runs.
+    pub(super) async fn preview(mut self, info: &LockInfo) -> Result<Preview> {
+        let mut writes = None;
+        if self.items.len() > FEW {
+            match self.list(None).await {
+                Ok(ListOutcome::Complete { writes: listed, .. }) => writes = Some(listed),
+                Ok(ListOutcome::TooLong) => {}
+                Err(error) => tracing::debug!(
+                    %error,
+                    "the keys of a batch cannot be listed, so each one is read"
+                ),
+            }
         }
+        let is_listed =
+            |&index: &Index| writes.as_ref().is_none_or(|it| it[index as usize].is_some());
+        let (mut to_read, new): (Vec<_>, _) = self.items.indices().partition(is_listed);
 
-        let LastListing::WithVersions(listing) = &self.last_listing else {
-            return Ok(vec![false; self.items.len()]);
-        };
-        Ok(self.look_up(listing, &notes, self.latest_time(info).await?).is_done)
+        let notes = Notes::of(info);
+        if let LastListing::WithVersions(listing) = &self.last_listing
+            && !notes.summaries.is_empty()
+        {
+            let is_done = self.look_up(listing, &notes, self.latest_time(info).await?).is_done;
+            to_read.retain(|&index| !is_done[index as usize]);
+        }
+        Ok(Preview { new, to_read })
     }
 
     async fn read_and_share(

@@ -3,10 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
+use crate::recipes::each::bulletin::Bulletin;
+use crate::recipes::each::lister::words_for_listing;
+
 /// A worker's link to the other workers in the same call.
 ///
-/// Workers share items through the store, and need a team for only four things:
+/// Workers share items through the store, and need a team only for these things:
 /// - starting at different items;
+/// - not repeating each other's listings, or their reads of finished items;
 /// - counting their successes and [failures](super::Each::max_failures) together;
 /// - not repeating an item that already failed on their host;
 /// - finding out which item crashed them all.
@@ -33,6 +37,18 @@ pub trait Team: Send + Sync {
     /// Returns whether any worker in the team has counted a failure for `item`.
     fn has_failed(&self, item: usize) -> bool;
 
+    /// Returns whether any worker in the team has counted a success for `item`.
+    fn has_succeeded(&self, item: usize) -> bool;
+
+    /// Notes that this worker has read `item`, and found a success from before this call.
+    fn note_done_earlier(&self, item: usize);
+
+    /// Returns whether any worker in the team has noted that `item` was done before this call.
+    fn was_done_earlier(&self, item: usize) -> bool;
+
+    /// Returns the bulletin for the team's listings, which has [`words_for_listing`] words.
+    fn listing(&self) -> Bulletin<'_>;
+
     /// Returns the number of unsuccessful attempts across the team.
     fn failures(&self) -> usize;
 
@@ -56,9 +72,11 @@ pub(super) struct Member {
 struct Counts {
     size: usize,
     failures: AtomicUsize,
-    /// This and `has_succeeded` have one flag per item.
+    /// This and the next two have one flag per item.
     has_failed: Vec<AtomicBool>,
     has_succeeded: Vec<AtomicBool>,
+    was_done_earlier: Vec<AtomicBool>,
+    listing: Vec<AtomicUsize>,
     /// The number of workers that haven't ended and aren't waiting to run alone.
     working: AtomicUsize,
 }
@@ -71,6 +89,8 @@ impl Member {
             failures: 0.into(),
             has_failed: flags(),
             has_succeeded: flags(),
+            was_done_earlier: flags(),
+            listing: (0..words_for_listing(items)).map(|_| AtomicUsize::new(0)).collect(),
             working: size.into(),
         });
         (0..size)
@@ -106,6 +126,22 @@ impl Team for Member {
 
     fn has_failed(&self, item: usize) -> bool {
         self.counts.has_failed[item].load(SeqCst)
+    }
+
+    fn has_succeeded(&self, item: usize) -> bool {
+        self.counts.has_succeeded[item].load(SeqCst)
+    }
+
+    fn note_done_earlier(&self, item: usize) {
+        self.counts.was_done_earlier[item].store(true, SeqCst);
+    }
+
+    fn was_done_earlier(&self, item: usize) -> bool {
+        self.counts.was_done_earlier[item].load(SeqCst)
+    }
+
+    fn listing(&self) -> Bulletin<'_> {
+        Bulletin::new(&self.counts.listing)
     }
 
     fn failures(&self) -> usize {

@@ -6,7 +6,7 @@ use std::num::NonZeroUsize;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 
-use leaselock::each::Team;
+use leaselock::each::{Bulletin, Team, words_for_listing};
 
 use crate::sys::process;
 
@@ -18,6 +18,7 @@ const ENDED: usize = 2;
 /// Bit flags for an item.
 const HAS_FAILED: usize = 1;
 const HAS_SUCCEEDED: usize = 2;
+const WAS_DONE_EARLIER: usize = 4;
 
 #[derive(Clone, Copy)]
 pub(super) struct SharedState {
@@ -25,6 +26,7 @@ pub(super) struct SharedState {
     states: &'static [AtomicUsize],
     /// One set of flags per item. Only the pages that are touched use memory.
     flags: &'static [AtomicUsize],
+    listing: Bulletin<'static>,
 }
 
 struct Member {
@@ -35,9 +37,11 @@ struct Member {
 impl SharedState {
     /// Allocates the shared memory. Must be called before the workers are forked.
     pub(super) fn new(workers: usize, items: usize) -> io::Result<Self> {
-        let numbers = process::shared_atomics(NonZeroUsize::MIN.saturating_add(workers + items))?;
-        let (states, flags) = numbers[1..].split_at(workers);
-        Ok(Self { failures: &numbers[0], states, flags })
+        let count = NonZeroUsize::MIN.saturating_add(workers + items + words_for_listing(items));
+        let numbers = process::shared_atomics(count)?;
+        let (states, rest) = numbers[1..].split_at(workers);
+        let (flags, listing) = rest.split_at(items);
+        Ok(Self { failures: &numbers[0], states, flags, listing: Bulletin::new(listing) })
     }
 
     /// Returns `worker`'s handle to the team, or `None` if it's the only worker.
@@ -72,6 +76,22 @@ impl Team for Member {
 
     fn has_failed(&self, item: usize) -> bool {
         self.shared.flags[item].load(SeqCst) & HAS_FAILED != 0
+    }
+
+    fn has_succeeded(&self, item: usize) -> bool {
+        self.shared.flags[item].load(SeqCst) & HAS_SUCCEEDED != 0
+    }
+
+    fn note_done_earlier(&self, item: usize) {
+        self.shared.flags[item].fetch_or(WAS_DONE_EARLIER, SeqCst);
+    }
+
+    fn was_done_earlier(&self, item: usize) -> bool {
+        self.shared.flags[item].load(SeqCst) & WAS_DONE_EARLIER != 0
+    }
+
+    fn listing(&self) -> Bulletin<'_> {
+        self.shared.listing
     }
 
     fn failures(&self) -> usize {

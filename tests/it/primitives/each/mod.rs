@@ -5,6 +5,7 @@ mod limits;
 mod no_wait;
 mod record;
 mod rerun;
+mod speed;
 mod start;
 mod tail;
 mod watching;
@@ -252,7 +253,7 @@ async fn one_worker_keeps_the_order_and_needs_three_requests_for_an_item() {
     assert!(fleet.attempts.borrow().iter().map(|(item, _)| item).eq(&items));
     let requests = fleet.take_requests();
     // The fixed overhead, whatever the list's length, is the batch's own record and one listing.
-    assert!(requests <= 3 * 100 + 11, "{requests}");
+    assert!(requests <= 3 * 100 + 10, "{requests}");
 
     let fleet = Fleet::new();
     fleet.complete(1, &files(200)).await;
@@ -578,7 +579,7 @@ async fn bad_input_is_refused_before_any_work() {
 #[tokio::test(start_paused = true)]
 async fn cancelled_calls_of_next_lose_no_item() {
     let fleet = Fleet::new();
-    let items = files(40);
+    let items = files(80);
     fleet.complete(1, &items[..20]).await;
 
     let process = fleet.process().await;
@@ -601,7 +602,7 @@ async fn cancelled_calls_of_next_lose_no_item() {
     fleet.run(working).await;
 
     assert!(cancellations > 10, "{cancellations}");
-    assert_eq!((batch.report().done, batch.report().ran_here), (40, 20));
+    assert_eq!((batch.report().done, batch.report().ran_here), (80, 60));
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,11 +12,11 @@ use super::*;
 
 /// Requests sent by a call with nothing new to do, not counting its listing. They read the batch's
 /// record.
-const OVERHEAD: u64 = 3;
+const OVERHEAD: u64 = 2;
 
-/// Requests sent by a call with 20 items and nothing new to do, if the listing is too long: two
-/// reads of the batch's record, two listing pages, and one read per item.
-const WITHOUT_LISTING: u64 = 2 + 2 + 20;
+/// Requests sent by a call with 20 items and nothing new to do, if the listing is too long: one
+/// read of the batch's record, two listing pages, and one read per item.
+const WITHOUT_LISTING: u64 = 1 + 2 + 20;
 
 fn key_of(item: &str) -> Path {
     format!("job/{item}.lock").into()
