@@ -226,7 +226,7 @@ pub use storage::config::credentials;
 #[doc(hidden)]
 pub use storage::config::duration;
 #[doc(hidden)]
-pub use storage::config::{redact, text_file};
+pub use storage::config::{credential_program, redact, text_file};
 pub use storage::key::escape::escape;
 #[doc(hidden)]
 pub use storage::open::local_store;

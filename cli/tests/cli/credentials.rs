@@ -1,6 +1,7 @@
 //! Tests that bad credentials, variables and addresses fail quickly, with an error that names the
 //! cause.
 
+mod jobs;
 mod malformed;
 mod plugin_endpoint;
 

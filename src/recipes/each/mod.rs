@@ -11,8 +11,8 @@
 mod agenda;
 mod batch;
 mod blame;
-mod estimate;
 mod bulletin;
+mod estimate;
 mod inspect;
 mod items;
 mod lister;
@@ -38,8 +38,8 @@ use leaselock::once::check_key;
 use leaselock::{Error, ErrorKind, LockGuard, LockOptions, Result, Store, escape};
 
 pub use crate::recipes::each::batch::{Batch, Claim};
-pub use crate::recipes::each::estimate::{Estimate, Estimator};
 pub use crate::recipes::each::bulletin::{Bulletin, Turn};
+pub use crate::recipes::each::estimate::{Estimate, Estimator};
 pub use crate::recipes::each::inspect::{BatchInfo, RunningItem};
 use crate::recipes::each::items::Index;
 pub use crate::recipes::each::items::Items;

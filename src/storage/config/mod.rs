@@ -4,6 +4,7 @@
 //! of messages. `credentials.rs` has the public types for custom credential providers.
 //! [`text_file`] decodes the files that users write.
 
+pub mod credential_program;
 #[cfg(feature = "__http")]
 pub mod credentials;
 #[cfg(any(feature = "__http", feature = "schedule"))]

@@ -55,6 +55,7 @@ use crate::sys::terminal::{self, CtrlC, Terminal};
 use crate::watchdog::protocol::Receiver;
 
 mod attempt;
+mod credentials;
 mod estimates;
 mod gauge;
 mod getopt;
@@ -189,6 +190,9 @@ fn fork_workers(count: usize, item_count: usize, relay: Option<Relay>) -> io::Re
 
     let (lifeline, kept_open) = io::pipe()?;
     let shared = SharedState::new(count, item_count)?;
+    if count > 1 {
+        credentials::share_programs()?;
+    }
     let mut workers =
         Workers { pids: Vec::new(), pipes: Vec::new(), relay, shared, _lifeline: kept_open };
     for number in 0..count {

@@ -6,19 +6,21 @@ use std::thread;
 
 use crate::platform;
 use crate::storage::cloud::credentials::secret_file::MAX_SIZE;
+use crate::storage::config::credential_program::{Output, WRAPPER};
 use crate::storage::config::text_file;
-
-pub(in crate::storage::cloud) struct Output {
-    pub(in crate::storage::cloud) status: i32,
-    pub(in crate::storage::cloud) stdout: Vec<u8>,
-    pub(in crate::storage::cloud) stderr: Vec<u8>,
-}
 
 /// Runs the program to completion. A non-zero exit code isn't treated as an error. If this future
 /// is dropped, the program keeps running.
 pub(in crate::storage::cloud) async fn run(mut command: Command) -> io::Result<Output> {
     // The program may be slow, and must not block the thread that renews leases.
-    let ended = tokio::task::spawn_blocking(move || output_of(&mut command)).await;
+    let ended = tokio::task::spawn_blocking(move || match WRAPPER.get() {
+        Some(wrapper) => {
+            let words = format!("{:?} {:?}", command.get_program(), command.get_args());
+            wrapper(&words, &mut || output_of(&mut command))
+        }
+        None => output_of(&mut command),
+    })
+    .await;
     // Joining fails if the task panicked or the runtime is shutting down.
     ended.map_err(io::Error::other)?
 }
