@@ -26,7 +26,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "a forgotten item is skipped although the listing is current",
         caught_by: SimulationOfEach,
         edits: &[replace(
-            "src/recipes/each/survey.rs",
+            "src/recipes/each/lister.rs",
             "ListedRecord::new(index, &name, &etag, last_modified)",
             r#"ListedRecord::new(index, &name, "", None)"#,
         )],
@@ -53,7 +53,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "it",
             "primitives::each::rerun::forgotten_item_runs_again_if_listings_have_no_versions",
         ),
-        edits: &[replace("src/recipes/each/survey.rs", "!etag.is_empty()", "true")],
+        edits: &[replace("src/recipes/each/lister.rs", "!etag.is_empty()", "true")],
     },
     Mutant {
         name: "survey-shares-without-listing",
@@ -62,7 +62,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[insert(
             "src/recipes/each/survey.rs",
             "self.last_listing = LastListing::Abandoned;",
-            r#"let unlisted = |index| ListedRecord::new(index, self.items.text(index), "", None);
+            r#"use crate::recipes::each::segments::ListedRecord;
+            let unlisted = |index| ListedRecord::new(index, self.items.text(index), "", None);
             let records = self.items.indices().map(unlisted).collect();
             self.last_listing = LastListing::WithVersions(Listing::new(records, 0));
             let writes = vec![Some(ListedWrite::MIN); self.items.len()];
@@ -122,6 +123,25 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "self.busy.retain(|&index| «!is_done(index)»)",
             "false",
         )],
+    },
+    Mutant {
+        name: "team-takes-failure-for-success",
+        mistake: "a job counts an item as done because a teammate has tried it",
+        caught_by: Rust(
+            "it",
+            "primitives::each::speed::failed_items_are_retried_without_reading_them_in_turn",
+        ),
+        edits: &[replace(
+            "src/recipes/each/batch.rs",
+            "team.was_done_earlier(index as usize)",
+            "team.has_failed(index as usize)",
+        )],
+    },
+    Mutant {
+        name: "read-ahead-never-expires",
+        mistake: "an item that was read ahead counts as done long after a forget",
+        caught_by: Rust("it", "primitives::each::speed::old_read_ahead_does_not_hide_a_forget"),
+        edits: &[replace("src/primitives/once/seen.rs", "< «REUSE_WINDOW»", "Duration::MAX")],
     },
     Mutant {
         name: "deadly-item-runs-in-company",
