@@ -89,13 +89,14 @@ fn output_is_shown_only_beside_its_own_failure() {
 #[test]
 fn success_does_not_touch_the_record_of_the_output() {
     let sandbox = Sandbox::new();
-    let requests = |script| {
-        let log = stderr(&sandbox.output(&[&["-vvv"], &arguments(&[], script)[1..]].concat()));
-        log.matches("=output").count()
-    };
-    assert_eq!(requests("echo fine >&2"), 0);
+    assert_code(&run(&sandbox, &[], "echo fine >&2"), 0);
     assert!(!has_output_record(&sandbox));
-    assert!(requests("echo bad >&2; exit 1") > 0);
+
+    // Any request for this record would now lead to a warning.
+    sandbox.record("a/=output").write("damaged");
+    let warns = |script| stderr(&run(&sandbox, &[], script)).contains("=output");
+    assert!(!warns("echo fine >&2"));
+    assert!(warns("echo bad >&2; exit 1"));
 }
 
 #[test]

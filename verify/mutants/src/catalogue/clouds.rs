@@ -36,8 +36,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         caught_by: Rust("cli", "credentials::plugin_endpoint::two_endpoints_are_refused_and_named"),
         edits: &[replace(
             "src/storage/cloud/aws/location.rs",
-            "is_chosen || agrees",
-            "is_chosen || agrees || true",
+            "!agrees(theirs)",
+            "!agrees(theirs) && false",
         )],
     },
     Mutant {
