@@ -1,5 +1,6 @@
 // Tests the four events of a lock on `node:diagnostics_channel`, and `FakeStore.takeOver`.
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { execFileSync } from "node:child_process";
 import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { once } from "node:events";
@@ -26,6 +27,20 @@ function runProgram(code) {
     ${code}`;
   return execFileSync(process.execPath, ["-e", program], { encoding: "utf8", timeout: 120_000 });
 }
+
+test("no event is published in the context of another request", async (t) => {
+  const { store } = fakeStore(t);
+  const request = new AsyncLocalStorage();
+  const contexts = [];
+  const listener = () => contexts.push(request.getStore());
+  subscribe("leaselock:released", listener);
+  t.after(() => unsubscribe("leaselock:released", listener));
+
+  await Promise.all(["a", "b", "c"].map((name) => request.run(name, () => store.lock(name).run(() => {}))));
+
+  await until(() => contexts.length === 3);
+  assert.deepEqual(contexts, [undefined, undefined, undefined]);
+});
 
 test("a wait, a hold and a loss are published with their fields", async (t) => {
   const fake = fakeStore(t);

@@ -1,5 +1,6 @@
 // Publishes each lock's events to `node:diagnostics_channel`. They're collected in src/warnings.rs.
 
+import { AsyncResource } from "node:async_hooks";
 import { channel } from "node:diagnostics_channel";
 import { fromJson } from "./info.js";
 import { native } from "./native.js";
@@ -22,6 +23,9 @@ const released = channel("leaselock:released");
 const lost = channel("leaselock:lost");
 const channels = { waiting, acquired, released, lost };
 
+/** Any call may publish any lock's events, so listeners must not see that call's `AsyncLocalStorage`. */
+const contextAtLoad = new AsyncResource("leaselock");
+
 let isCollecting = false;
 
 /** @internal Makes the addon collect events from now on, if any channel has a subscriber. */
@@ -36,6 +40,6 @@ export function publishEvents(): void {
   if (!isCollecting) return;
   for (const json of native.takeEvents()) {
     const message = fromJson<LockEvent>(json);
-    channels[message.event].publish(message);
+    contextAtLoad.runInAsyncScope(() => channels[message.event].publish(message));
   }
 }

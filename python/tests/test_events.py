@@ -74,6 +74,30 @@ def test_loss_has_a_reason_even_if_the_records_already_have_such_an_attribute(fa
     assert (lost.lock_event, lost.levelname, lost.reason, lost.token) == ("lost", "WARNING", "broken", guard.token)
 
 
+def test_loss_that_the_release_finds_is_no_warning(tmp_path, events):
+    guard = leaselock.open(tmp_path.as_uri()).lock("found").acquire()
+    leaselock.open(tmp_path.as_uri()).lock("found").break_lease(now=True)
+
+    with pytest.raises(leaselock.Lost):
+        guard.release()
+
+    _, lost = events("found", 2)
+    assert (lost.lock_event, lost.levelname) == ("lost", "INFO")
+
+
+def test_loss_of_one_member_of_a_quorum_is_a_warning(caplog):
+    with FakeStore() as one, FakeStore() as two, FakeStore() as three:
+        guard = leaselock.Quorum([one.store, two.store, three.store]).lock("member").acquire()
+        one.lose_lease("member")
+
+        def warnings():
+            return [it for it in caplog.records if it.levelname == "WARNING" and "member" in it.getMessage()]
+
+        eventually("the loss is logged", warnings)
+        assert guard.is_held()
+        guard.release()
+
+
 def test_blocked_handler_delays_no_renewal(fake, events):
     blocked, go_on = threading.Event(), threading.Event()
 

@@ -118,12 +118,14 @@ pub(crate) enum End {
     /// The guard has ended, but its lease stays in the record for another process.
     Detached,
     Lost(LossReason),
+    /// The release found that the lease was lost. Its caller is told, so this is no warning.
+    FoundLost(LossReason),
 }
 
 impl End {
     /// Returns the end of a hold whose release had this `error`.
     pub(crate) fn of_release(error: Option<&Error>) -> Self {
-        error.and_then(Error::loss_reason).cloned().map_or(Self::Released, Self::Lost)
+        error.and_then(Error::loss_reason).cloned().map_or(Self::Released, Self::FoundLost)
     }
 }
 
@@ -153,7 +155,8 @@ impl Drop for Hold {
     fn drop(&mut self) {
         let Some(call) = self.call.take() else { return };
         // Closing a span calls the subscriber too, so a span always goes through the queue.
-        if !call.wants_released && !matches!(self.end, End::Lost(_)) && call.span.is_disabled() {
+        let is_lost = matches!(self.end, End::Lost(_) | End::FoundLost(_));
+        if !call.wants_released && !is_lost && call.span.is_disabled() {
             return;
         }
 
@@ -169,6 +172,10 @@ impl Drop for Hold {
                 End::Lost(cause) => {
                     let reason = display(cause.as_str());
                     warn!(target: LOST, parent: span, %lock, token, held_ms, reason, %cause, "the lease is lost");
+                }
+                End::FoundLost(cause) => {
+                    let reason = display(cause.as_str());
+                    info!(target: LOST, parent: span, %lock, token, held_ms, reason, %cause, "the lease is lost");
                 }
             });
         });

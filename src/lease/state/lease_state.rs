@@ -1020,8 +1020,9 @@ impl LeaseState {
         // panics (hazard H31).
         inner.phase = LeasePhase::Lost(reason.clone());
 
-        if inner.reported.is_none() {
-            log_later!(DEBUG, record = self.name, cause = reason, "an internal lease has ended");
+        // A quorum's member has no events, nor does a lease that is older than its listener.
+        if inner.reported.is_none() && !inner.is_ticket {
+            log_later!(WARN, record = self.name, cause = reason, "the lease of a record is lost");
         }
         inner.report_phase(now);
         metrics::counter!("leaselock_lost_total", "reason" => reason.as_str()).increment(1);
