@@ -135,6 +135,13 @@ fn lock_that_is_held_too_long_needs_attention_until_it_is_released() {
         !sandbox.output(&["status", short[0], short[1]]).status.success()
     });
     assert!(gauge(&assert_health(&sandbox, &short, "overdue", 1), "held_seconds") > Some(0.001));
+    assert_health(&sandbox, &[short, long].concat(), "overdue", 1);
+    // The node exporter would drop one of two series with the same labels.
+    let series = |limit: [&str; 2]| {
+        let text = stdout(&sandbox.output(&["status", "--prometheus", limit[0], limit[1]]));
+        text.lines().last().unwrap().rsplit_once(' ').unwrap().0.to_owned()
+    };
+    assert_ne!(series(short), series(long));
 
     fs::write(sandbox.file("go"), "").unwrap();
     assert_code(&holder.output(), 0);

@@ -106,13 +106,15 @@ impl StatusQuery {
 
     /// Checks that no current holder of `lock` has held it for longer than `limit`.
     ///
-    /// Call this once for each lock. The results are in [`Overview::locks`]. A lock without a
-    /// record needs attention too, because its name may be mistyped.
+    /// Call this for each lock. Of several limits for one lock, the shortest counts. The results are
+    /// in [`Overview::locks`]. A lock without a record needs attention too, because its name may be
+    /// mistyped.
     ///
     /// A query that checks locks covers only the jobs that you [name](Self::of). The empty name
     /// matches all jobs.
     pub fn held_at_most(mut self, lock: impl Into<String>, limit: Duration) -> Self {
-        self.locks.limits.insert(lock.into(), limit);
+        let shortest = self.locks.limits.entry(lock.into()).or_insert(limit);
+        *shortest = limit.min(*shortest);
         self
     }
 

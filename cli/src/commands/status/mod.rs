@@ -121,7 +121,8 @@ fn print_remarks(overview: &Overview, store: &Store, args: &StatusArgs) {
         let advice = "check the store URL, and that a job has been started with --once-per";
         format::print_status(&format!("no scheduled job is listed in {}; {advice}", store.url()));
     } else if overview.jobs.iter().any(|job| job.health == Health::Absent)
-        || overview.locks.iter().any(|lock| lock.health == LockHealth::Absent)
+        // A lock has an alert for this, so cron needn't mail it.
+        || (!args.prometheus && overview.locks.iter().any(|lock| lock.health == LockHealth::Absent))
     {
         format::print_status(&format!("the store is {}", store.url()));
     }

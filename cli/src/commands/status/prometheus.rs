@@ -28,7 +28,9 @@ pub(super) fn render(
     // A host may publish files from several `status` calls. These labels match each job to the
     // timestamp of the call that reported it, and keep the calls' series distinct.
     let mut names = args.names.clone();
-    names.extend(args.held_at_most.iter().map(|(lock, _)| format!("--held-at-most {lock}")));
+    for (lock, limit) in &args.held_at_most {
+        names.push(format!("--held-at-most {lock}={}s", limit.as_secs_f64()));
+    }
     names.extend(args.has_leader.iter().map(|election| format!("--has-leader {election}")));
     let labels = format!("store={},names={}", quoted(store), quoted(&names.join(" ")));
 
