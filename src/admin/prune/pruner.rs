@@ -127,6 +127,17 @@ impl Pruner {
         Ok(PruneOutcome::Kept(KeptReason::Recent))
     }
 
+    /// Returns the rules for the record at `key`. A wait record's payload and history mean nothing
+    /// once the wait is over.
+    fn rules_for(&self, key: &Path) -> Rules {
+        let name = key::record_name(&self.store().prefix, key).unwrap_or_default();
+        if name.starts_with(key::JOBS_FOLDER) && name.contains(key::WAIT_SEPARATOR) {
+            Rules { payloads: true, crashes: true, ..self.rules }
+        } else {
+            self.rules
+        }
+    }
+
     /// Returns the reason to keep the `record` at `key`, or `None` if it can be deleted. Before
     /// returning `None`, ends any expired tickets that the decision relied on, unless this is a dry
     /// run.
@@ -140,9 +151,10 @@ impl Pruner {
         let time = self.times_of(read).await;
         let mut tickets = TicketStatuses::new();
         let mut expired = Vec::new();
+        let rules = self.rules_for(key);
 
         loop {
-            let needed = match decide(record, time, &tickets, &self.rules) {
+            let needed = match decide(record, time, &tickets, &rules) {
                 Verdict::Keep(reason) => return Ok(Some(reason)),
                 Verdict::Delete => break,
                 Verdict::NeedsTickets(needed) => needed,

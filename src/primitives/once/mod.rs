@@ -61,14 +61,8 @@ pub(crate) use crate::primitives::once::success::UnrecordedSuccesses;
 use crate::runtime::clock::WallTime;
 #[cfg(feature = "schedule")]
 use crate::schedule::{Period, Schedule};
-
-/// The folder for *markers*. The marker `=jobs/KEY` indicates that `KEY` is a scheduled job.
-///
-/// Without markers, finding scheduled jobs would mean reading every record in the store. A marker
-/// is itself a key, and is in effect while it has a result. The folder is outside `.leaselock/`,
-/// because a lifecycle rule may delete old objects there.
 #[doc(hidden)]
-pub const JOBS_FOLDER: &str = "=jobs/";
+pub use crate::storage::key::{JOBS_FOLDER, WAIT_SEPARATOR};
 
 /// A handle for work that runs once per key.
 ///

@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::{StreamExt, TryStreamExt, stream};
 use leaselock::inspect::{ListedName, LockInfo, LockState, Owner, this_host};
-use leaselock::once::JOBS_FOLDER;
+use leaselock::once::{JOBS_FOLDER, WAIT_SEPARATOR};
 use leaselock::{
     ErrorKind, FencingToken, HeldLock, HolderId, Lock, LockOptions, Payload, Result, Store,
 };
@@ -25,9 +25,6 @@ use crate::recipes::status::holds::{Holds, held_for};
 use crate::recipes::status::judge::between;
 use crate::recipes::status::markers::{is_marked, marker_of};
 use crate::recipes::status::verdict::{JobStatus, Wait};
-
-/// Separates the job's name from the slot's number.
-const SEPARATOR: &str = "/=waiting/";
 
 /// How many of a job's processes can announce a wait at once. Records outlive their holders, so a
 /// record per process would make the listing grow forever.
@@ -126,7 +123,7 @@ pub fn jobs_of_waiters<'a>(
 
 /// Returns the name of the job if `record` is the name of a wait record.
 pub(super) fn job_of(record: &str) -> Option<&str> {
-    let (job, slot) = record.strip_prefix(JOBS_FOLDER)?.rsplit_once(SEPARATOR)?;
+    let (job, slot) = record.strip_prefix(JOBS_FOLDER)?.rsplit_once(WAIT_SEPARATOR)?;
     slot.parse::<usize>().is_ok().then_some(job)
 }
 
@@ -253,7 +250,7 @@ fn wait_record(store: &Store, job: &str, slot: usize) -> Lock {
 }
 
 fn folder_of(job: &str) -> String {
-    marker_of(&format!("{job}{SEPARATOR}"))
+    marker_of(&format!("{job}{WAIT_SEPARATOR}"))
 }
 
 /// Whether `owner`, whose host a ticket may have truncated, is the process `waiter`.

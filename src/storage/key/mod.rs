@@ -47,6 +47,17 @@ const MAX_PREFIX_SEGMENTS: usize = 32;
 /// The folder for the library's own objects, such as tickets and probes. A name's leading dots
 /// are [encoded](encode), so it never contains a lock.
 pub(super) const SCRATCH: &str = ".leaselock";
+
+/// The folder for *markers*. The marker `=jobs/KEY` indicates that `KEY` is a scheduled job.
+///
+/// Without markers, finding scheduled jobs would mean reading every record in the store. A marker
+/// is itself a key, and is in effect while it has a result. The folder is outside `.leaselock/`,
+/// because a lifecycle rule may delete old objects there.
+pub const JOBS_FOLDER: &str = "=jobs/";
+
+/// Separates a marker's name from a number in the name of a *wait record*, which tells `status`
+/// what the job is waiting for.
+pub const WAIT_SEPARATOR: &str = "/=waiting/";
 /// Name prefixes of scratch objects: for the store check, the two-host check, and time probes.
 const SCRATCH_NAMES: [&str; 3] = ["check-", "meet-", "time-"];
 

@@ -87,6 +87,22 @@ async fn world_with_everything() -> World<ManualClock> {
 }
 
 #[tokio::test]
+async fn wait_record_is_pruned_despite_its_payload_and_a_crash() {
+    let world = new_world();
+    let store = new_process(&world).await;
+    let mut guards = Vec::new();
+    for name in ["=jobs/nightly/=waiting/0", "own/=waiting/0"] {
+        let lock = store.lock(name).payload(Payload::from_json_str("7").expect("is JSON"));
+        guards.push(lock.acquire().await.expect("acquires"));
+    }
+    let world = crash_and_wait(&world, DAY);
+
+    let report = prune(&world, options()).await;
+    assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1)]));
+    assert_eq!(keys(&world), ["own/=waiting/0.lock"]);
+}
+
+#[tokio::test]
 async fn resized_semaphore_keeps_its_limit() {
     let world = new_world();
     let store = new_process(&world).await;
