@@ -54,7 +54,7 @@ test("a wait, a hold and a loss are published with their fields", async (t) => {
   await fake.advance(10_000);
   const token = await pending;
 
-  const [waiting, acquired, released, ...others] = events.splice(0);
+  const [waiting, acquired, released, ...others] = events.splice(0).filter((it) => it.token !== busy.token);
   assert.match(waiting.holder, /^another process on /);
   assert.deepEqual(waiting, { event: "waiting", lock: "a", holder: waiting.holder });
   assert.deepEqual(acquired, { event: "acquired", lock: "a", token, waitedMs: acquired.waitedMs });

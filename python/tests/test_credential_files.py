@@ -133,7 +133,7 @@ def test_file_is_decoded(kind, encoding, sign_with):
 @pytest.mark.parametrize("kind", FILES)
 def test_file_past_its_limit_is_named(kind, sign_with):
     limit = 16 << 20 if kind in ["config", "credentials", "boto"] else 1 << 20
-    with pytest.raises((leaselock.InvalidUrl, leaselock.MissingCredentials), match=str(limit // 1024)) as raised:
+    with pytest.raises((leaselock.InvalidUrl, leaselock.MissingCredentials), match=f"{limit >> 20} MiB") as raised:
         sign_with(kind, lambda text: text.encode().ljust(limit + 1))
     assert next(iter(FILES[kind][2])).removesuffix(SSO_CACHE[-45:]) in str(raised.value)
 
@@ -142,7 +142,7 @@ def test_file_past_its_limit_is_named(kind, sign_with):
 @pytest.mark.parametrize("command", ["yes", "sh -c 'yes >&2'"])
 def test_endless_output_of_a_credential_process_is_refused(command, serve, home):
     (home / ".aws/config").write_text(f"[default]\ncredential_process = {command}")
-    with pytest.raises(leaselock.MissingCredentials, match="1024"):
+    with pytest.raises(leaselock.MissingCredentials, match="1 MiB"):
         through(serve(amazon)).lock("x").inspect()
 
 

@@ -76,7 +76,7 @@ def test_loss_has_a_reason_even_if_the_records_already_have_such_an_attribute(fa
 
 def test_loss_that_the_release_finds_is_no_warning(tmp_path, events):
     guard = leaselock.open(tmp_path.as_uri()).lock("found").acquire()
-    leaselock.open(tmp_path.as_uri()).lock("found").break_lease(now=True)
+    leaselock.open(tmp_path.as_uri()).lock("found").break_lease(expect=guard.token, now=True)
 
     with pytest.raises(leaselock.Lost):
         guard.release()
@@ -94,7 +94,7 @@ def test_loss_of_one_member_of_a_quorum_is_a_warning(caplog):
             return [it for it in caplog.records if it.levelname == "WARNING" and "member" in it.getMessage()]
 
         eventually("the loss is logged", warnings)
-        assert guard.is_held()
+        assert guard.is_held
         guard.release()
 
 
