@@ -219,6 +219,19 @@ fn joblog_keeps_an_item_as_text_for_a_spreadsheet() {
 }
 
 #[test]
+fn joblog_on_stdout_keeps_what_a_redirected_file_has() {
+    let sandbox = Sandbox::new();
+    fs::write(sandbox.file("out"), "earlier\n").unwrap();
+    let out = File::options().append(true).open(sandbox.file("out")).unwrap();
+    let mut command = each(&sandbox, &["--joblog", "/dev/stdout"], &["a"], "echo printed");
+    assert!(command.stdout(out).status().unwrap().success());
+
+    let text = fs::read_to_string(sandbox.file("out")).unwrap();
+    assert!(text.starts_with("earlier\nitem\t") && text.contains("\nprinted\n"), "{text}");
+    assert_eq!(text.lines().count(), 4, "{text}");
+}
+
+#[test]
 fn joblog_that_cannot_be_written_fails_before_anything_runs() {
     let sandbox = Sandbox::new();
     for file in ["missing/log", ".", "+", "/dev/full"] {

@@ -8,6 +8,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::sync::mpsc::{self, Sender};
 use std::thread::{self, JoinHandle};
@@ -48,19 +49,27 @@ impl LogFile {
         })
     }
 
-    pub(super) fn is_terminal(&self) -> bool {
-        self.file.is_terminal()
+    /// Whether the rows may appear on the terminal, directly or through a program such as `tee`.
+    pub(super) fn may_reach_terminal(&self) -> bool {
+        self.file.is_terminal() || self.file.metadata().is_ok_and(|it| it.file_type().is_fifo())
     }
 
     fn open_path(path: &Path, appends: bool) -> io::Result<Self> {
-        let is_stdout = path == Path::new("-");
-        let file = if is_stdout {
-            File::from(io::stdout().as_fd().try_clone_to_owned()?)
-        } else {
-            OpenOptions::new().append(true).create(true).open(path)?
+        // If we opened `/dev/stdout` again, we'd empty a redirected file, or overwrite our output.
+        let own_output = match path.to_str() {
+            Some("-" | "/dev/stdout" | "/dev/fd/1") => {
+                Some(io::stdout().as_fd().try_clone_to_owned()?)
+            }
+            Some("/dev/stderr" | "/dev/fd/2") => Some(io::stderr().as_fd().try_clone_to_owned()?),
+            _ => None,
+        };
+        let is_own_output = own_output.is_some();
+        let file = match own_output {
+            Some(output) => File::from(output),
+            None => OpenOptions::new().append(true).create(true).open(path)?,
         };
         let metadata = file.metadata()?;
-        if !appends && !is_stdout && metadata.is_file() {
+        if !appends && !is_own_output && metadata.is_file() {
             file.set_len(0)?;
         }
 

@@ -111,7 +111,7 @@ pub(crate) fn each(global: GlobalArgs, args: EachArgs) -> Result<u8, CliError> {
 
     let count = usize::from(args.jobs).min(items.len()).max(1);
     // The log's rows don't go through the relay, so they would be appended to the bar.
-    let logs_to_terminal = log.as_ref().is_some_and(LogFile::is_terminal);
+    let logs_to_terminal = log.as_ref().is_some_and(LogFile::may_reach_terminal);
     let has_bar = !global.quiet && Spinner::is_possible() && !logs_to_terminal;
     let estimates = (!global.quiet).then(|| Estimates::new(count, has_bar));
     let watching = Watching {
@@ -148,7 +148,7 @@ async fn dry_run(
         let command = template::command_for(item, &job.args.command);
         let words: Vec<_> = command.iter().map(|word| quoted(&word.to_string_lossy())).collect();
         let tag = if has_tags { tag::of(item) } else { String::new() };
-        if stdout::print(&format!("{tag}{}", words.join(" ")))? == Delivery::NoReader {
+        if stdout::print_exact(&format!("{tag}{}", words.join(" ")))? == Delivery::NoReader {
             break;
         }
     }
@@ -190,9 +190,8 @@ fn fork_workers(count: usize, item_count: usize, relay: Option<Relay>) -> io::Re
 
     let (lifeline, kept_open) = io::pipe()?;
     let shared = SharedState::new(count, item_count)?;
-    if count > 1 {
-        credentials::share_programs()?;
-    }
+    // Even a single worker shares with the parent, which reads the failures' output at the end.
+    credentials::share_programs()?;
     let mut workers =
         Workers { pids: Vec::new(), pipes: Vec::new(), relay, shared, _lifeline: kept_open };
     for number in 0..count {
