@@ -40,7 +40,7 @@ pub(super) struct Gauge {
 }
 
 /// The progress at one moment.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Reading {
     /// The number of items that are done or have failed.
     pub(super) ended: usize,
@@ -150,19 +150,21 @@ impl Gauge {
         }
     }
 
-    /// Says how fast the `left` items are going, or else what is holding this call up.
+    /// Says how fast the `left` items are going, and what is holding this call up.
     fn outlook(&self, left: usize, running: &Running) -> Option<String> {
         let average = self.work_time.checked_div(self.attempts).unwrap_or_default();
-        match running.values().map(|attempt| (attempt.started.elapsed(), &attempt.item)).min() {
+        let mut oldest = None;
+        match running.values().map(|attempt| (attempt.started.elapsed(), &attempt.item)).max() {
             None if !self.waiting.is_empty() => {
                 return Some(format!("waiting for {}", format::counted(left, "item", "items")));
             }
             Some((age, item)) if left <= running.len() || age > SLOW.max(average * SLOW_FACTOR) => {
-                let what = match running.len() {
-                    1 => format::printable(&shorten(item)),
-                    count => format!("{count} items"),
-                };
-                return Some(format!("running {what} for {}", format::duration(age)));
+                let item = format::printable(&shorten(item));
+                oldest = Some(format!("running {item} for {}", format::duration(age)));
+                // The other jobs may still be getting on with the list.
+                if running.len() == 1 || left <= running.len() {
+                    return oldest;
+                }
             }
             _ => {}
         }
@@ -171,8 +173,11 @@ impl Gauge {
         let own_rate = ended_here as f64 / self.started.elapsed().as_secs_f64();
         let per_second = own_rate.max(self.elsewhere.per_second);
         // This fails if the rate is still 0.
-        let eta = Duration::try_from_secs_f64((left as f64 / per_second).ceil()).ok()?;
-        Some(format!("{}, ETA {}", rate(per_second), format::duration(eta)))
+        let Ok(eta) = Duration::try_from_secs_f64((left as f64 / per_second).ceil()) else {
+            return oldest;
+        };
+        let pace = format!("{}, ETA {}", rate(per_second), format::duration(eta));
+        Some(oldest.map_or(pace.clone(), |oldest| format!("{pace}, {oldest}")))
     }
 
     fn describe(&self, counts: &Counts, remark: Option<String>) -> Reading {
@@ -228,6 +233,14 @@ mod tests {
         gauge.on_message(1, &FromWorker::Progress(progress));
         let text = gauge.reading(&Running::new()).text;
         assert_eq!(text, "270 of 300 done, 28 given up, waiting for 2 items");
+    }
+
+    #[test]
+    fn oldest_running_item_is_named() {
+        let mut hung = Attempt::starting("hung", 1);
+        hung.started.boot -= SLOW;
+        let running = Running::from([(0, Attempt::starting("young", 1)), (1, hung)]);
+        assert!(Gauge::new(2).reading(&running).text.contains("running hung for "));
     }
 
     #[test]

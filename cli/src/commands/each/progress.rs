@@ -11,12 +11,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use unicode_width::UnicodeWidthStr;
+
 use crate::clock::Timestamp;
 use crate::commands::each::gauge::Reading;
 use crate::commands::each::relay::{Relay, Target};
 use crate::output::exit::CliError;
 use crate::output::spinner::{DELAY, Spinner, TICK};
-use crate::output::stderr;
+use crate::output::{format, screen, stderr};
 use crate::supervisor::job::Job;
 
 /// How often to print progress when there's no bar. Each report adds a line to the user's log.
@@ -34,15 +36,15 @@ pub(super) struct Display {
 
 #[derive(Clone)]
 enum Frame {
-    Live(String),
+    Live(Reading),
     /// Tells the thread to exit, leaving this line, if any, in place of the bar.
-    Last(Option<String>),
+    Last(Option<Reading>),
 }
 
 impl Display {
     /// Starts the output thread if there's a `relay`. `has_bar` requires one.
     pub(super) fn start(relay: Option<Relay>, has_bar: bool) -> io::Result<Self> {
-        let frame = Arc::new(Mutex::new(Frame::Live(String::new())));
+        let frame = Arc::new(Mutex::new(Frame::Live(Reading::default())));
         let mut thread = None;
         if let Some(relay) = relay {
             let frame = Arc::clone(&frame);
@@ -54,7 +56,7 @@ impl Display {
     /// Updates the display. Call this on every change, and at least once per [`TICK`].
     pub(super) fn update(&mut self, job: &Job<'_>, read: impl FnOnce() -> Reading) {
         match self.last_line {
-            None => self.set_frame(Frame::Live(bar(&read()))),
+            None => self.set_frame(Frame::Live(read())),
             Some(printed) if printed.elapsed() >= LOG_INTERVAL => {
                 self.last_line = Some(Timestamp::now());
                 job.inform(&read().text);
@@ -66,7 +68,7 @@ impl Display {
     /// Flushes the remaining output. Leaves the bar at the `last` reading, or removes it if there
     /// is none. Returns the error if any output was lost.
     pub(super) fn finish(self, last: Option<Reading>) -> Option<CliError> {
-        self.set_frame(Frame::Last(last.as_ref().map(bar)));
+        self.set_frame(Frame::Last(last));
         self.thread?.join().ok()?
     }
 
@@ -96,18 +98,20 @@ fn pass_on(mut relay: Relay, has_bar: bool, next_frame: &Mutex<Frame>) -> Option
         }
 
         let may_draw = has_bar && is_at_start_of_line && started.elapsed() >= DELAY;
+        // The spinner takes two columns.
+        let width = || format::columns_or_default(screen::columns(io::stderr())).saturating_sub(2);
         match frame {
-            Frame::Live(line) if may_draw => {
-                spinner.draw(&line);
+            Frame::Live(reading) if may_draw => {
+                spinner.draw(&bar(&reading, width()));
             }
             Frame::Live(_) => {}
-            Frame::Last(line) => {
+            Frame::Last(reading) => {
                 drop(spinner);
-                if let Some(line) = line
+                if let Some(reading) = reading
                     && may_draw
                     && Spinner::is_possible()
                 {
-                    stderr::write_all(format!("{line}\n").as_bytes());
+                    stderr::write_all(format!("{}\n", bar(&reading, width())).as_bytes());
                 }
                 return relay.into_error();
             }
@@ -117,7 +121,33 @@ fn pass_on(mut relay: Relay, has_bar: bool, next_frame: &Mutex<Frame>) -> Option
 
 /// Renders a line such as `[######------] 5 of 10 done`. Failed items fill the bar too, so that it
 /// ends full.
-fn bar(reading: &Reading) -> String {
+///
+/// To fit `width`, drops the bar and then whole parts of the text, because a cut number would lie.
+fn bar(reading: &Reading, width: usize) -> String {
     let filled = (reading.ended * BAR_WIDTH).checked_div(reading.total).unwrap_or(BAR_WIDTH);
-    format!("[{:-<BAR_WIDTH$}] {}", "#".repeat(filled), reading.text)
+    let line = format!("[{:-<BAR_WIDTH$}] {}", "#".repeat(filled), reading.text);
+    if line.width() <= width {
+        return line;
+    }
+    let mut text = reading.text.as_str();
+    while text.width() > width
+        && let Some((start, _)) = text.rsplit_once(", ")
+    {
+        text = start;
+    }
+    text.to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn narrow_line_loses_the_bar_and_then_whole_parts() {
+        let text = "150 of 300 done, 2 failed, 2.8/s, ETA 53s";
+        let reading = Reading { ended: 152, total: 300, text: text.to_owned() };
+        assert_eq!(bar(&reading, 78), format!("[######------] {text}"));
+        assert_eq!(bar(&reading, 48), text);
+        assert_eq!(bar(&reading, 28), "150 of 300 done, 2 failed");
+    }
 }
