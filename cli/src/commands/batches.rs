@@ -120,6 +120,9 @@ pub(super) fn lines(batch: &BatchInfo) -> Vec<String> {
             }
         }
     }
+    lines.extend(
+        failures::listing_hint(&batch.prefix, &batch.failures).map(|it| field("hint", &it)),
+    );
     lines
 }
 

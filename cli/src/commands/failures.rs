@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use leaselock::each::{Failure, shorten};
+use leaselock::text::operand;
 
 use crate::output::format;
 
@@ -41,13 +42,20 @@ pub(super) fn group(failures: &[Failure]) -> Vec<Group<'_>> {
     groups
 }
 
+/// Says how to list the `failures` of the batch `prefix`, if their groups don't name them all.
+pub(super) fn listing_hint(prefix: &str, failures: &[Failure]) -> Option<String> {
+    let folder = operand(&format!("{prefix}/"));
+    let has_unnamed = group(failures).iter().any(Group::has_unnamed);
+    has_unnamed.then(|| format!("`leaselock ls --failed {folder}` lists them all"))
+}
+
 impl Group<'_> {
     /// Returns the failures whose items are named.
     pub(super) fn named(&self) -> &[&Failure] {
         &self.failures[..self.failures.len().min(NAMED_ITEMS)]
     }
 
-    pub(super) fn has_unnamed(&self) -> bool {
+    fn has_unnamed(&self) -> bool {
         self.failures.len() > NAMED_ITEMS
     }
 
@@ -66,7 +74,7 @@ impl Group<'_> {
         if let Some(line) = self.failures.iter().find_map(|it| it.last_line.as_deref()) {
             let is_shared = self.failures.iter().all(|it| it.last_line.as_deref() == Some(line));
             let remark = if is_shared { "" } else { " (the others differ)" };
-            lines.push(format!("| {}{remark}", line.replace('\t', " ")));
+            lines.push(format!("| {}{remark}", shorten(line)));
         }
         if self.failures.len() > 1 {
             let items: Vec<_> =

@@ -176,6 +176,8 @@ impl Tally {
         let total = format::counted(self.total, "item", "items");
         let failures = self.report().map_or(&[][..], |report| &report.failures);
 
+        let listing_hint = failures::listing_hint(prefix, failures).map(|it| format!("hint: {it}"));
+
         let Some(done) = self.done() else {
             let cause = match self.signal {
                 _ if self.report().is_some() => "stopped by --max-failures".to_owned(),
@@ -186,6 +188,7 @@ impl Tally {
             };
             let mut lines = failure_lines(&format!("{prefix}: left"), failures);
             lines.push(format!("{prefix}: {cause}; {ran_here} of {total} succeeded here"));
+            lines.extend(listing_hint);
             lines.push("hint: rerun the command to resume".to_owned());
             return lines;
         };
@@ -199,10 +202,7 @@ impl Tally {
             summary.push_str(&format!(", {} left to other calls", self.open()));
         }
         lines.push(summary);
-        if failures::group(failures).iter().any(|group| group.has_unnamed()) {
-            let folder = leaselock::text::operand(&format!("{prefix}/"));
-            lines.push(format!("hint: `leaselock ls --failed {folder}` lists them all"));
-        }
+        lines.extend(listing_hint);
         // An item that needs quoting would fail again, until the command is changed.
         if self.quoting_hint(job).is_none() {
             lines.extend(retry_hint(failures, job.args.key.max_attempts));

@@ -66,7 +66,7 @@ pub(crate) fn elect(global: &GlobalArgs, args: ElectArgs) -> Result<u8, CliError
 fn run_job(kind: JobKind, global: &GlobalArgs, args: &RunArgs) -> Result<u8, CliError> {
     let job = plan_job(kind, global, args)?;
     if args.keep_stderr && !job.keeps_stderr {
-        job.alert("--keep-stderr keeps nothing from a terminal: redirect stderr");
+        job.inform("--keep-stderr keeps nothing from a terminal: redirect stderr");
     }
 
     // Forking would be unsound with other threads running, but none has been started yet.
