@@ -24,6 +24,7 @@ const REUSE_WINDOW: Duration = Duration::from_secs(10);
 
 /// A key's record as this process recently saw it.
 #[doc(hidden)]
+#[derive(Clone)]
 pub struct Seen {
     snapshot: Snapshot,
     /// Keeps the record's machine cached, because the acquisition starts from its snapshot.

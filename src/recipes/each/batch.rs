@@ -18,6 +18,7 @@ use crate::recipes::each::lookahead::Lookahead;
 use crate::recipes::each::record::{BatchRecord, Notes};
 use crate::recipes::each::report::{Failure, Progress, Report, describe, last_reason};
 use crate::recipes::each::settings::Settings;
+use crate::recipes::each::shared_reads::SharedReads;
 use crate::recipes::each::survey::{ListOutcome, Polled, Survey};
 use crate::recipes::each::team::Team;
 
@@ -124,7 +125,12 @@ impl fmt::Debug for Batch {
 }
 
 impl Batch {
-    pub(super) fn new(settings: Settings, items: Items, team: Option<Box<dyn Team>>) -> Self {
+    pub(super) fn new(
+        settings: Settings,
+        items: Items,
+        team: Option<Box<dyn Team>>,
+        reads: SharedReads,
+    ) -> Self {
         Self {
             record: BatchRecord::new(&settings),
             started_at: settings.store.clock().now().wall,
@@ -132,7 +138,7 @@ impl Batch {
             stage: Stage::Joining,
             agenda: Agenda::new(items.len(), settings.waits),
             survey: Survey::new(&settings, &items),
-            lookahead: Lookahead::new(&settings, &items),
+            lookahead: Lookahead::new(&settings, &items, reads),
             blame: Blame::new(&settings, team.is_some()),
             running: None,
             record_of_running: None,

@@ -18,10 +18,12 @@ use leaselock::once::{Once, Run, Seen};
 
 use crate::recipes::each::items::{Index, Items};
 use crate::recipes::each::settings::{CONCURRENT_READS, Settings};
+use crate::recipes::each::shared_reads::SharedReads;
 
 pub(super) struct Lookahead {
     settings: Settings,
     items: Items,
+    shared: SharedReads,
     reads: BTreeMap<Index, Seen>,
     /// The read that goes out with the running item's success.
     with_success: Option<(Index, oneshot::Receiver<Seen>)>,
@@ -32,10 +34,11 @@ pub(super) struct Lookahead {
 }
 
 impl Lookahead {
-    pub(super) fn new(settings: &Settings, items: &Items) -> Self {
+    pub(super) fn new(settings: &Settings, items: &Items, shared: SharedReads) -> Self {
         Self {
             settings: settings.clone(),
             items: items.clone(),
+            shared,
             reads: BTreeMap::new(),
             with_success: None,
             window: 1,
@@ -60,11 +63,11 @@ impl Lookahead {
 
         let mut others = Vec::new();
         for other in following.into_iter().filter(|&other| !self.has_read(other)) {
-            let once = self.once(other);
-            others.push(async move { (other, once.read().await) });
+            let read = self.shared.read(other, self.once(other));
+            others.push(async move { (other, read.await) });
         }
-        let once = self.once(index);
-        let (seen, others) = join(once.read(), join_all(others)).await;
+        let read = self.shared.read(index, self.once(index));
+        let (seen, others) = join(read, join_all(others)).await;
         for (other, read) in others {
             // After an error, the item is read again in its turn.
             if let Ok(seen) = read {

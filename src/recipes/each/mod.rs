@@ -22,6 +22,7 @@ mod record;
 mod report;
 mod segments;
 mod settings;
+mod shared_reads;
 mod summary;
 mod survey;
 mod team;
@@ -50,6 +51,7 @@ use crate::recipes::each::record::BatchRecord;
 pub use crate::recipes::each::record::Plan;
 pub use crate::recipes::each::report::{Failure, Progress, Report, shorten};
 use crate::recipes::each::settings::Settings;
+use crate::recipes::each::shared_reads::SharedReads;
 use crate::recipes::each::team::Member;
 pub use crate::recipes::each::team::Team;
 
@@ -334,7 +336,7 @@ impl Each {
     pub fn start(&self, items: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Batch> {
         let items = Items::new(items)?;
         self.validate(&items)?;
-        Ok(Batch::new(self.settings.clone(), items, None))
+        Ok(Batch::new(self.settings.clone(), items, None, SharedReads::default()))
     }
 
     /// Like [`start`](Self::start), but creates `count` workers in this process, or one per item if
@@ -357,7 +359,8 @@ impl Each {
         let items = Items::new(items)?;
         self.validate(&items)?;
 
-        let start = |team| Batch::new(self.settings.clone(), items.clone(), team);
+        let reads = SharedReads::default();
+        let start = |team| Batch::new(self.settings.clone(), items.clone(), team, reads.clone());
         Ok(match count.min(items.len()) {
             0 | 1 => vec![start(None)],
             size => {
@@ -375,7 +378,7 @@ impl Each {
     #[doc(hidden)]
     pub fn start_in(&self, items: &Items, team: Option<Box<dyn Team>>) -> Result<Batch> {
         self.validate(items)?;
-        Ok(Batch::new(self.settings.clone(), items.clone(), team))
+        Ok(Batch::new(self.settings.clone(), items.clone(), team, SharedReads::default()))
     }
 
     /// Returns the items that are neither done nor given up, in list order.
