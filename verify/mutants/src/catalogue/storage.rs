@@ -227,6 +227,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "src/lib.rs",
             "storage::key::tests::keys_with_a_leading_dot_stay_free_for_other_uses",
         ),
-        edits: &[replace("src/storage/key/mod.rs", r#""%2E".repeat"#, r#"".".repeat"#)],
+        edits: &[replace("src/storage/key/mod.rs", r#""%2E""#, r#"".""#)],
     },
 ];
