@@ -25,6 +25,8 @@ const channels = { waiting, acquired, released, lost };
 
 /** Any call may publish any lock's events, so listeners must not see that call's `AsyncLocalStorage`. */
 const contextAtLoad = new AsyncResource("leaselock");
+// Otherwise Jest would report it as an open handle. It still keeps its context.
+contextAtLoad.emitDestroy();
 
 let isCollecting = false;
 
