@@ -191,7 +191,8 @@ async def status_has_types(store: leaselock.Store) -> str:
 
 async def inspect_has_types(store: leaselock.Store, quorum: leaselock.Quorum) -> None:
     assert_type(store.lock("a").inspect()["holders"][0]["owner"]["host"], str)
-    assert_type((await store.once("a").inspect_async())["done"]["token"], int)
+    if done := (await store.once("a").inspect_async()).get("done"):
+        assert_type(done["token"], int)
     assert_type(next(store.list())["waiters"][0]["since"], str)
     assert_type(quorum.lock("a").inspect()["members"][0]["url"], str)
 
