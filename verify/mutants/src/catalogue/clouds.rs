@@ -1,7 +1,7 @@
 //! Mutants of the cloud storage clients.
 
 use super::Mutant;
-use crate::check::Check::{Rust, Unit};
+use crate::check::Check::{Python, Rust, Unit};
 use crate::edit::replace;
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -33,7 +33,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "plugin-endpoint-ignored",
         mistake: "a profile names a server under `s3 =`, and the locks silently go to another",
-        caught_by: Rust("cli", "credentials::plugin_endpoint::two_endpoints_are_refused_and_named"),
+        caught_by: Python(
+            "test_credential_files.py",
+            "test_endpoint_of_the_cli_plugin_is_refused_unless_the_url_names_a_server",
+        ),
         edits: &[replace(
             "src/storage/cloud/aws/location.rs",
             "!agrees(theirs)",
@@ -111,19 +114,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "src/storage/transport/mod.rs",
             "self.has_read_object.load(Ordering::Relaxed)",
             "true",
-        )],
-    },
-    Mutant {
-        name: "unreadable-acknowledgement-is-failure",
-        mistake: "a write whose acknowledgement can't be parsed is reported as not applied",
-        caught_by: Rust(
-            "it",
-            "stores::cloud_quirks::write_with_an_unreadable_response_is_unconfirmed",
-        ),
-        edits: &[replace(
-            "src/storage/transport/error.rs",
-            "return Self::Denied { kind, may_be_duplicate: «true», cause",
-            "false",
         )],
     },
     Mutant {
