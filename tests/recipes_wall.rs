@@ -14,13 +14,15 @@ mod recipes;
 
 /// Allowed calls to public methods that share a name with a hidden method. A text search can't see
 /// the receiver's type, so check the type yourself before adding a call here.
-const NAMESAKES: [&str; 6] = [
+const NAMESAKES: [&str; 8] = [
     "guard.check()",      // `LockGuard::check`
     "batch.next()",       // `Batch::next`
+    "following().next()", // `Iterator::next`
     "into_iter().next()", // `Iterator::next`
     "pieces.next()",      // `Iterator::next`
     "rest.next()",        // `Iterator::next`
     "now.plus(",          // `BootTime::plus`
+    "now().plus(",        // `BootTime::plus`
 ];
 
 /// Items that `proto` hides from users, but provides for the CLI, the packages and the recipes.
