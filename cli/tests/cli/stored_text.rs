@@ -82,6 +82,7 @@ fn stored_text_is_no_command_of_a_ci_runner() {
     let script = [NAME, "--", "sh", "-c", r#"echo "$0" >&2; false"#, TEXT];
     let failed = sandbox.output(&[&job[..], &script].concat());
     assert!(stderr(&failed).contains(TEXT), "the job's own output was changed: {failed:?}");
+    assert_eq!(stdout(&sandbox.output(&["ls", "--failed", "--names"])), format!("{NAME}\n"));
     let acquire = ["acquire", "--ttl", "1h", "--owner", TEXT, "--note", TEXT, NAME];
     assert!(sandbox.output(&acquire).status.success());
 

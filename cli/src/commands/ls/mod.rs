@@ -69,7 +69,7 @@ async fn print_lines(args: &LsArgs, listing: &mut Listing<'_>) -> Result<Deliver
             stdout::print_json_line(&json!({ "name": info.name, "last_modified": last_modified }))?
         } else {
             // A valid name has no control characters.
-            stdout::print(&info.name)?
+            stdout::print_exact(&info.name)?
         };
         if delivery == Delivery::NoReader {
             return Ok(Delivery::NoReader);
