@@ -163,25 +163,30 @@ compile_error!(
     "leaselock: the features `aws-base`, `azure-base` and `gcp-base` also need the feature `ring`"
 );
 
-// Lets the recipes refer to this crate as `leaselock`, just as user code does.
-extern crate self as leaselock;
-
 mod admin;
 mod blocking;
 mod driver;
+pub mod each;
+pub mod election;
+mod entry_points;
 pub mod fencing;
+pub mod history;
 pub mod inspect;
 #[cfg(feature = "__internals")]
 #[doc(hidden)]
 pub mod internals;
 mod lease;
+mod lock;
+pub mod once;
+#[doc(hidden)]
+pub mod output;
 mod platform;
-mod primitives;
-mod recipe_methods;
-mod recipes;
+pub mod quorum;
 mod runtime;
 #[cfg(feature = "schedule")]
 pub mod schedule;
+#[cfg(feature = "schedule")]
+pub mod status;
 // Some items in `storage` are `pub` only so that `internals` can re-export them.
 #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 mod storage;
@@ -193,18 +198,18 @@ pub use admin::listing::Listing;
 pub use admin::prune;
 pub use blocking::block_on;
 pub use driver::client::ShutdownReport;
+pub use history::internal::is_internal_name;
 pub use lease::guard::LockGuard;
 pub use lease::holding::{HeldLock, Holding};
 pub use lease::options::LockOptions;
 pub use lease::state::{LeasePhase, LeaseStatus, LeaseWatch};
+pub use lock::Lock;
+pub use lock::detached::DetachedLease;
+pub use lock::lock_all::{MultiLock, MultiLockGuard};
+pub use lock::rwlock::RwLock;
+pub use lock::semaphore::Semaphore;
 /// The version of `object_store` whose types appear in this API.
 pub use object_store;
-pub use primitives::detached::DetachedLease;
-pub use primitives::lock::Lock;
-pub use primitives::lock_all::{MultiLock, MultiLockGuard};
-pub use primitives::rwlock::RwLock;
-pub use primitives::semaphore::Semaphore;
-pub use primitives::{once, quorum};
 pub use proto::lease::{LossReason, PollPolicy, ReleaseOutcome};
 pub use proto::record::Payload;
 pub use proto::types::error::{Error, ErrorKind, Result};
@@ -212,10 +217,6 @@ pub use proto::types::holder::HolderId;
 #[doc(hidden)]
 pub use proto::types::text;
 pub use proto::types::token::FencingToken;
-pub use recipes::internal::is_internal_name;
-#[cfg(feature = "schedule")]
-pub use recipes::status;
-pub use recipes::{each, election, history, output};
 pub use runtime::clock;
 pub use runtime::tasks::TaskRuntime;
 pub use storage::backend::conditional_store;

@@ -28,12 +28,12 @@ use crate::admin::waiters;
 use crate::driver::client::{Client, ShutdownReport};
 use crate::fencing::Objects;
 use crate::inspect::LockInfo;
-use crate::primitives::lock::Lock;
-use crate::primitives::lock_all::MultiLock;
-use crate::primitives::once::{Once, UnrecordedSuccesses};
-use crate::primitives::quorum::Quorum;
-use crate::primitives::rwlock::RwLock;
-use crate::primitives::semaphore::Semaphore;
+use crate::lock::Lock;
+use crate::lock::lock_all::MultiLock;
+use crate::lock::rwlock::RwLock;
+use crate::lock::semaphore::Semaphore;
+use crate::once::{Once, UnrecordedSuccesses};
+use crate::quorum::Quorum;
 use crate::runtime::clock::{Clock, timeout};
 use crate::runtime::tasks::TaskRuntime;
 use crate::runtime::variables::Variables;
@@ -557,19 +557,8 @@ impl Store {
     }
 }
 
-/// Used by the recipes, such as elections and batches.
-#[doc(hidden)]
+/// Used by the primitives that are built on locks, such as elections and batches.
 impl Store {
-    /// Whether the store has responded to any read from this handle or its clones. Sends no
-    /// request.
-    ///
-    /// Use this to distinguish two causes of [`Unavailable`](crate::ErrorKind::Unavailable). If the
-    /// store has responded before, the cause is an outage, and retrying makes sense. If not, the
-    /// endpoint may simply be wrong, and waiting won't fix that.
-    pub fn has_responded(&self) -> bool {
-        self.client.store.has_responded()
-    }
-
     /// Checks that `name` is valid in this store, by the rules of [`lock`](Self::lock). Sends no
     /// request.
     ///
@@ -580,7 +569,7 @@ impl Store {
     ///
     /// # Errors
     /// Returns [`InvalidName`](ErrorKind::InvalidName), stating which rule the name breaks.
-    pub fn validate_name(&self, kind: Kind, name: &str) -> Result<()> {
+    pub(crate) fn validate_name(&self, kind: Kind, name: &str) -> Result<()> {
         key::key_of(kind, self.prefix(), name)?;
         Ok(())
     }
@@ -594,17 +583,7 @@ impl Store {
     ///
     /// Returns `None` if there was no readable record. May also return `None` once this handle is
     /// no longer using the name.
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> leaselock::Result<()> {
-    /// # let store = leaselock::open("memory:///").await?;
-    /// let guard = store.lock("etl/nightly").acquire().await?;
-    /// let checkpoint = store.last_seen(guard.name()).and_then(|info| info.payload);
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn last_seen(&self, name: &str) -> Option<LockInfo> {
+    pub(crate) fn last_seen(&self, name: &str) -> Option<LockInfo> {
         // Any kind will do, because the record depends only on the name.
         let record = self.client.record(Kind::Lock, name).ok()?.last_seen()?;
         Some(LockInfo::from_record(name, &record, None, None))
@@ -612,7 +591,7 @@ impl Store {
 
     /// Keeps the record of `name` available to [`last_seen`](Self::last_seen) until the returned
     /// value is dropped, no matter how many other names are used in the meantime.
-    pub fn keep_last_seen(&self, name: &str) -> Box<dyn Send + Sync> {
+    pub(crate) fn keep_last_seen(&self, name: &str) -> Box<dyn Send + Sync> {
         Box::new(self.client.record(Kind::Lock, name))
     }
 
@@ -624,7 +603,7 @@ impl Store {
     ///
     /// Call this before polling a lock that was [busy](Error::lock_info). Inside those scopes, the
     /// library's own waits fail with [`Deadlock`](ErrorKind::Deadlock) if they have no timeout.
-    pub fn is_held_by_caller(&self, info: &LockInfo) -> bool {
+    pub(crate) fn is_held_by_caller(&self, info: &LockInfo) -> bool {
         let Some(kind) = info.kind else { return false };
         // The token alone isn't enough: after a hand-off, the record's token differs from the
         // caller's.
@@ -646,12 +625,26 @@ impl Store {
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub async fn time_of_read(&self, info: &LockInfo) -> Result<SystemTime> {
+    pub(crate) async fn time_of_read(&self, info: &LockInfo) -> Result<SystemTime> {
         let time = match info.read_at {
             Some(time) => time,
             None => self.client.time_for_readers().await?,
         };
         Ok(time.into())
+    }
+}
+
+/// Used by the CLI and the language bindings.
+#[doc(hidden)]
+impl Store {
+    /// Whether the store has responded to any read from this handle or its clones. Sends no
+    /// request.
+    ///
+    /// Use this to distinguish two causes of [`Unavailable`](crate::ErrorKind::Unavailable). If the
+    /// store has responded before, the cause is an outage, and retrying makes sense. If not, the
+    /// endpoint may simply be wrong, and waiting won't fix that.
+    pub fn has_responded(&self) -> bool {
+        self.client.store.has_responded()
     }
 
     /// Returns the host clocks that this handle uses to time its leases.
@@ -662,11 +655,7 @@ impl Store {
     pub fn clock(&self) -> &dyn Clock {
         &*self.client.store.clock
     }
-}
 
-/// Used by the CLI and the language bindings.
-#[doc(hidden)]
-impl Store {
     /// Returns how many records inspections and listings have read so far, for progress displays.
     pub fn records_inspected(&self) -> u64 {
         self.client.store.inspections()
@@ -1064,5 +1053,70 @@ impl Quorum {
     ///   it a different store.
     pub fn new(stores: impl IntoIterator<Item = Store>) -> Result<Self> {
         Self::of_clients(stores.into_iter().map(|store| store.client).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::record::Payload;
+
+    use super::*;
+
+    async fn in_memory() -> Store {
+        open("memory:///").await.expect("opens")
+    }
+
+    #[tokio::test]
+    async fn last_seen_has_what_an_acquisition_has_read() {
+        let objects = Arc::new(object_store::memory::InMemory::new());
+        let process = async || Store::from_object_store(objects.clone()).open().await.unwrap();
+        let payload = Payload::from_json_str("7").expect("is JSON");
+        let earlier = process().await.lock("x").payload(payload.clone());
+        earlier.with(async |_| Ok::<_, Error>(())).await.expect("is free");
+        let store = process().await;
+        assert!(store.last_seen("x").is_none() && store.last_seen("/invalid").is_none());
+
+        let _guard = store.lock("x").acquire().await.expect("is free");
+
+        assert_eq!(store.last_seen("x").expect("was read").payload, Some(payload));
+    }
+
+    #[tokio::test]
+    async fn only_the_work_of_a_holder_is_held_by_the_caller() {
+        let store = in_memory().await;
+        let guard = store.lock("x").acquire().await.expect("is free");
+        let _other = store.lock("y").acquire().await.expect("is free");
+        let held = store.lock("x").inspect().await.expect("reads");
+        let other = store.lock("y").inspect().await.expect("reads");
+
+        assert!(!store.is_held_by_caller(&held));
+        let within = async { [&held, &other].map(|info| store.is_held_by_caller(info)) };
+        assert_eq!(guard.run(within).await.expect("is held"), [true, false]);
+    }
+
+    #[tokio::test]
+    async fn time_of_a_read_is_that_of_the_host_if_the_store_tells_none() {
+        let objects = Arc::new(object_store::memory::InMemory::new());
+        let store = Store::from_object_store(objects).open().await.expect("opens");
+        let info = store.lock("x").inspect().await.expect("reads");
+        assert_eq!(info.read_at, None);
+
+        let (before, requests) = (store.clock().now().wall, store.requests_sent());
+        let time = store.time_of_read(&info).await.expect("has a time");
+
+        assert!((before..=store.clock().now().wall).contains(&time.into()));
+        assert_eq!(store.requests_sent(), requests);
+    }
+
+    #[tokio::test]
+    async fn name_is_validated_together_with_the_prefix() {
+        let open = async |prefix: String| {
+            Store::builder("memory:///").prefix(prefix).open().await.expect("opens")
+        };
+        let name = vec!["n".repeat(99); 4].join("/");
+
+        assert!(open("p".into()).await.validate_name(Kind::Lock, &name).is_ok());
+        let error = open("p".repeat(100)).await.validate_name(Kind::Lock, &name).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidName);
     }
 }

@@ -827,8 +827,7 @@ impl LockGuard {
 
     /// Marks the work as having failed with an error of type `E`, unless the guard is already
     /// marked. Only the type name is stored, because an error's message may contain secrets.
-    #[doc(hidden)]
-    pub fn mark_failed_with<E>(&self) {
+    pub(crate) fn mark_failed_with<E>(&self) {
         self.state.mark_by_default(Explanation::failed(std::any::type_name::<E>()));
     }
 

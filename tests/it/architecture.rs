@@ -10,17 +10,23 @@ use leaselock_test_support::imports::Imports;
 const LAYERS: &[&str] = &[
     "internals",
     "blocking",
-    "recipe_methods",
-    "recipes",    // elections, `each`, `status` and `history`
-    "testing",    // a fake store for users' tests
-    "store",      // the handle that users open
-    "primitives", // lock, read-write lock, semaphore, election, …
-    "admin",      // break, expire, forget, list and prune
-    "fencing",    // object writes that carry a fencing token
-    "driver",     // runs the machines: tasks, timers, requests
-    "lease",      // a lease that this process holds: renewal, loss, release
-    "inspect",    // read-only views of a record
-    "storage",    // all requests to a store; its `mod.rs` describes the layers below
+    "entry_points",
+    "status",
+    "history",
+    "each",
+    "election",
+    "output",
+    "testing", // a fake store for users' tests
+    "store",   // the handle that users open
+    "once",
+    "quorum",
+    "lock",    // locks, read-write locks and semaphores
+    "admin",   // break, expire, forget, list and prune
+    "fencing", // object writes that carry a fencing token
+    "driver",  // runs the machines: tasks, timers, requests
+    "lease",   // a lease that this process holds: renewal, loss, release
+    "inspect", // read-only views of a record
+    "storage", // all requests to a store; its `mod.rs` describes the layers below
     "storage/internals",
     "storage/open",
     "storage/probes",
@@ -146,6 +152,25 @@ fn dependencies_among<'a>(folder: &str, packages: &[&'a str]) -> Vec<&'a str> {
 fn each_layer_imports_only_lower_layers() {
     assert_eq!(Imports::read(&root().join("src")).upward(LAYERS), [""; 0]);
     assert_eq!(Imports::read(&root().join("crates/proto/src")).upward(&PROTO_LAYERS), [""; 0]);
+}
+
+/// These primitives can't break mutual exclusion as long as they only use locks.
+#[test]
+fn primitives_built_on_locks_use_neither_the_driver_nor_storage() {
+    let below_locks = ["crate::driver", "crate::storage", "proto::machine", "proto::protocol"];
+    let mut found = Vec::new();
+    let mut checked = 0;
+    for (path, code) in sources("src") {
+        let modules = ["status", "history", "each", "election", "output.rs"];
+        if modules.iter().any(|module| path.starts_with(Path::new("src").join(module))) {
+            let code = code.replace("crate::storage::key::escape::escape;", "");
+            let named = below_locks.iter().filter(|name| code.contains(*name));
+            found.extend(named.map(|name| format!("{} names {name}", path.display())));
+            checked += 1;
+        }
+    }
+    assert_eq!(found, [""; 0]);
+    assert!(checked > 20, "only {checked} files were found");
 }
 
 #[test]

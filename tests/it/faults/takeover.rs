@@ -174,7 +174,7 @@ async fn waiter_checks_a_new_store_while_it_waits_for_the_lease_to_end() {
     assert!(took <= Duration::from_secs(36), "{took:?}");
 }
 
-/// A recipe such as `examples/pool.rs` never waits on a single lock, so it can only observe a lease
+/// A primitive such as `examples/pool.rs` never waits on a single lock, so it can only observe a lease
 /// through repeated tries.
 #[tokio::test]
 async fn repeated_tries_take_over_without_the_clock_of_the_store() {

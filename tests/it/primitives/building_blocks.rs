@@ -1,12 +1,12 @@
 //! Tests the APIs for users who build their own tools on top of the locks.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use leaselock::clock::Clock;
 use leaselock::inspect::{Kind, ListedName, LockState};
 use leaselock::once::{Outcome, Run, Start};
-use leaselock::{Error, ErrorKind, Payload, Store};
+use leaselock::{Error, ErrorKind, Store};
 use leaselock_test_support::clock::run_ready_tasks;
 use leaselock_test_support::world::World;
 
@@ -19,10 +19,6 @@ async fn start(store: &Store, key: &str) -> Run {
         Start::Run(run) => run,
         Start::Done(_) => panic!("{key} is done"),
     }
-}
-
-fn payload(json: &str) -> Payload {
-    Payload::from_json_str(json).expect("is JSON")
 }
 
 #[tokio::test]
@@ -78,34 +74,6 @@ async fn observer_sees_each_change_of_the_holders_but_no_renewal() {
 
     first.release().await.expect("releases");
     assert_eq!(holders_after_a_minute().await, Some(1));
-}
-
-#[tokio::test]
-async fn last_seen_has_what_an_acquisition_has_read_and_sends_nothing() {
-    let world = World::manual();
-    let earlier = world.process().await.lock("x").payload(payload("7"));
-    earlier.with(async |_| Ok::<_, Error>(())).await.expect("is free");
-    let store = world.process().await;
-    assert!(store.last_seen("x").is_none() && store.last_seen("/invalid").is_none());
-
-    let _guard = store.lock("x").acquire().await.expect("is free");
-    world.bucket.reset();
-
-    assert_eq!(store.last_seen("x").expect("was read").payload, Some(payload("7")));
-    assert_eq!(world.bucket.counts().total(), 0);
-}
-
-#[tokio::test]
-async fn only_the_work_of_a_holder_is_held_by_the_caller() {
-    let store = World::manual().process().await;
-    let guard = store.lock("x").acquire().await.expect("is free");
-    let _other = store.lock("y").acquire().await.expect("is free");
-    let held = store.lock("x").inspect().await.expect("reads");
-    let other = store.lock("y").inspect().await.expect("reads");
-
-    assert!(!store.is_held_by_caller(&held));
-    let within = async { [&held, &other].map(|info| store.is_held_by_caller(info)) };
-    assert_eq!(guard.run(within).await.expect("is held"), [true, false]);
 }
 
 #[tokio::test]
@@ -168,19 +136,6 @@ async fn sleep_goes_by_the_clock_of_the_store_and_ends_at_a_shutdown() {
 }
 
 #[tokio::test]
-async fn time_of_a_read_is_that_of_the_host_if_the_store_tells_none() {
-    let world = World::manual();
-    let store = world.process().await;
-    let info = store.lock("x").inspect().await.expect("reads");
-    world.bucket.reset();
-
-    let time = store.time_of_read(&info).await.expect("has a time");
-
-    assert_eq!(time, SystemTime::from(world.clock.now().wall));
-    assert_eq!(world.bucket.counts().total(), 0);
-}
-
-#[tokio::test]
 async fn random_numbers_cover_their_range_and_follow_the_seed() {
     let draws = async |seed| {
         let store = Store::builder("memory:///").seed(seed).open().await.expect("opens");
@@ -192,18 +147,6 @@ async fn random_numbers_cover_their_range_and_follow_the_seed() {
     assert!(numbers.iter().all(|number| (0.0..1.0).contains(number)));
     assert!(numbers.iter().any(|it| *it < 0.1) && numbers.iter().any(|it| *it > 0.9));
     assert!(numbers == draws(1).await && numbers != draws(2).await);
-}
-
-#[tokio::test]
-async fn name_is_validated_together_with_the_prefix() {
-    let open = async |prefix: String| {
-        Store::builder("memory:///").prefix(prefix).open().await.expect("opens")
-    };
-    let name = vec!["n".repeat(99); 4].join("/");
-
-    assert!(open("p".into()).await.validate_name(Kind::Lock, &name).is_ok());
-    let error = open("p".repeat(100)).await.validate_name(Kind::Lock, &name).expect_err("is long");
-    assert_eq!(error.kind(), ErrorKind::InvalidName);
 }
 
 #[test]

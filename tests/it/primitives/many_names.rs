@@ -32,7 +32,9 @@ async fn repeated_tries_take_over_among_1000_other_names_without_the_stores_cloc
         cycle(&store, format!("lock/{number}")).await;
         pay(&store, format!("pay/{number}")).await;
     }
-    assert!(store.last_seen("lock/0").is_none() && store.last_seen("pay/0").is_none());
+    world.bucket.reset();
+    cycle(&store, "lock/0".to_owned()).await;
+    assert_eq!(world.bucket.counts().gets, 1, "the first of those names has left the cache");
     world.clock.pass(2 * TTL).await;
 
     let newcomer = world.process().await.lock("x").store_clock(false);

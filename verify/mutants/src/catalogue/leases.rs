@@ -23,7 +23,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "primitives::detached::resumed_lease_is_measured_from_before_its_write",
         ),
         edits: &[replace(
-            "src/primitives/detached.rs",
+            "src/lock/detached.rs",
             "resume(config, entry, «sent»)",
             "client.store.clock.now()",
         )],
@@ -33,7 +33,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "the release of a detached lease ends the lease of any current holder",
         caught_by: Simulation,
         edits: &[replace(
-            "src/primitives/detached.rs",
+            "src/lock/detached.rs",
             "lock::release(current, OwnEntry::from_record(current, «holder»)",
             "current.holders.first().map_or(holder, |entry| entry.id)",
         )],
@@ -273,7 +273,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "primitives::failing_leader::standby_wins_after_a_failed_term_even_if_the_leader_restarts",
         ),
         edits: &[replace(
-            "src/recipes/election/mod.rs",
+            "src/election/mod.rs",
             "options.yields_after_failure = true",
             "options.yields_after_failure = false",
         )],

@@ -5,6 +5,7 @@
 //! to write the edits, and [`Check`] lists what can catch a mutant. If the mutant undoes a bug fix,
 //! name the fixing commit in a comment above it.
 
+mod built_on_locks;
 mod clouds;
 mod command;
 mod contention;
@@ -16,7 +17,6 @@ mod once;
 mod primitives;
 mod python;
 mod queue;
-mod recipes;
 mod steady;
 mod storage;
 
@@ -42,7 +42,7 @@ pub(crate) const AREAS: &[(&str, &[Mutant])] = &[
     ("command", command::MUTANTS),
     ("python", python::MUTANTS),
     ("node", node::MUTANTS),
-    ("recipes", recipes::MUTANTS),
+    ("built-on-locks", built_on_locks::MUTANTS),
     ("clouds", clouds::MUTANTS),
     ("directory", directory::MUTANTS),
 ];

@@ -19,11 +19,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "stopped-work-is-done",
         mistake: "work counts as done although its guard told it to stop",
         caught_by: Rust("it", "primitives::once::work_that_its_guard_told_to_stop_is_not_done"),
-        edits: &[replace(
-            "src/primitives/once/mod.rs",
-            "holding.reason_to_stop()",
-            "None::<Error>",
-        )],
+        edits: &[replace("src/once/mod.rs", "holding.reason_to_stop()", "None::<Error>")],
     },
     Mutant {
         name: "result-of-another-run",
@@ -47,7 +43,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
              duplicate_in_the_same_process_does_not_repeat_work_that_is_being_recorded",
         ),
         edits: &[replace(
-            "src/primitives/once/success.rs",
+            "src/once/success.rs",
             "if «success.has_outlived_retention(target)» ||",
             "true",
         )],
@@ -65,11 +61,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
                 "current.period_start() != period",
                 "false",
             ),
-            replace(
-                "src/primitives/once/success.rs",
-                "record.period_start() != self.period",
-                "false",
-            ),
+            replace("src/once/success.rs", "record.period_start() != self.period", "false"),
         ],
     },
     Mutant {
@@ -112,7 +104,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "primitives::periods::zones::retry_on_the_other_host_gets_the_period_that_has_failed",
         ),
         edits: &[replace(
-            "src/primitives/once/periods.rs",
+            "src/once/periods.rs",
             "self.period_of_run(recorded)",
             "self.period.clone()",
         )],
@@ -122,7 +114,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "a call goes by the store's clock if its own is far from that",
         caught_by: Simulation,
         edits: &[insert(
-            "src/primitives/once/periods.rs",
+            "src/once/periods.rs",
             "return Ok(own.max(by_store));\n    }\n\n    «let message»",
             "return Ok(by_store);",
         )],
@@ -135,11 +127,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "faults::once_recording::\
              success_without_its_entry_waits_for_a_holder_that_does_not_work",
         ),
-        edits: &[replace(
-            "src/primitives/once/success.rs",
-            "if «!self.is_superseded(target)» =>",
-            "false",
-        )],
+        edits: &[replace("src/once/success.rs", "if «!self.is_superseded(target)» =>", "false")],
     },
     Mutant {
         name: "unbegun-periods-not-missed",

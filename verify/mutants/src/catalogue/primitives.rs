@@ -10,7 +10,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "a guard of several locks is held while one of them is held",
         caught_by: Simulation,
         edits: &[replace(
-            "src/primitives/lock_all.rs",
+            "src/lock/lock_all.rs",
             "self.guards.iter().all(LockGuard::is_held)",
             "self.guards.iter().any(LockGuard::is_held)",
         )],
@@ -101,7 +101,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "a contender proposes a token to the members without reading them",
         caught_by: Simulation,
         edits: &[replace(
-            "src/primitives/quorum/round.rs",
+            "src/quorum/round.rs",
             "reported.chain(remembered).max()",
             "remembered.max()",
         )],
@@ -131,7 +131,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "a quorum lock needs no majority of its members",
         caught_by: Simulation,
         edits: &[replace(
-            "src/primitives/quorum/mod.rs",
+            "src/quorum/mod.rs",
             "«self.members.len() / 2 + 1»\n",
             "self.members.len() / 2",
         )],
@@ -162,7 +162,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "a contender without a majority keeps its votes",
         caught_by: Simulation,
         edits: &[replace(
-            "src/primitives/quorum/acquire.rs",
+            "src/quorum/acquire.rs",
             "self.abandon(minority).await",
             "std::mem::forget(minority)",
         )],

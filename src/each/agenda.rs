@@ -1,0 +1,358 @@
+//! [`Agenda`]: chooses a worker's next step. It performs no I/O.
+//!
+//! If every worker tried every key, the number of requests would grow with items × workers. To
+//! avoid that, a worker goes through three stages:
+//!
+//! 1. **Sweep.** The worker tries the items in its queue in order, since the neighbours of a free
+//!    item are probably free too. When it reaches an item that another worker has taken (a
+//!    *collision*), it jumps to a random position. After a few collisions, it lists the keys and
+//!    *skips* those that other workers have written. If the listing is too long, it reads the
+//!    queued items' records instead.
+//! 2. **Survey.** A listing doesn't show whether the skipped items are done. If there are many, a
+//!    [survey](super::survey) finds out, sharing its reads with all workers and later calls. Items
+//!    that aren't done go back in the queue for another sweep. This spreads the remaining work
+//!    among the workers, for example after a mass failure.
+//! 3. **Poll.** The worker polls the items that were busy or that it [left to other
+//!    workers](super::blame), until each is done, given up or available to it. Items that must run
+//!    alone come last. A worker that doesn't wait stops polling once it has found all remaining
+//!    items held in one unbroken pass.
+//!
+//! The stages can't alternate forever, because each sweep tries some items, and an item that has
+//! been tried is never skipped.
+
+use std::collections::VecDeque;
+use std::num::NonZeroU32;
+
+use crate::each::items::Index;
+
+/// A worker reads up to this many items itself, or a sixteenth of the list if that's more, rather
+/// than running a survey. The first survey reads every item, so it pays off with about sixteen
+/// workers or more.
+pub(super) const FEW: usize = 16;
+
+/// The number of names that one list request returns.
+const NAMES_PER_PAGE: usize = 1000;
+
+/// A worker that reads its queue instead of listing may reread this many records per collision. At
+/// S3's prices, that costs about the same as the one listing page that a collision would otherwise
+/// allow.
+const READS_PER_COLLISION: usize = 16;
+
+/// A hash that identifies one version of a record in a listing. A hash collision only costs a read.
+pub(super) type ListedWrite = NonZeroU32;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Try to start the item with this index.
+    Try(Index),
+    List,
+    Survey,
+    /// Wait until no other worker of the team is running.
+    AwaitTeam,
+    End,
+}
+
+/// An item's state, as found by a read that replaces a listing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Found {
+    NoRecord,
+    /// The item has a record but no valid success, for example because it's running or has failed.
+    Begun(ListedWrite),
+    Done,
+}
+
+/// The outcome of [`Step::Try`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TryOutcome {
+    /// This worker is now running the item.
+    Claimed,
+    Done,
+    GivenUp,
+    /// Another worker is running the item.
+    Held,
+    /// We lost a race for the item.
+    Conflict,
+    /// The item's next attempt isn't due yet.
+    NotDue,
+    /// This worker leaves the item's next attempt to other workers.
+    LeftToOthers,
+    /// The item's next attempt must wait until no other worker in the team is running.
+    Postponed,
+}
+
+/// The items that aren't known to be done or given up. Each is in one of the four lists, unless
+/// this worker is currently running it.
+#[derive(Debug)]
+pub(super) struct Agenda {
+    queue: VecDeque<Index>,
+    skipped: Vec<Index>,
+    busy: VecDeque<Index>,
+    postponed: Vec<Index>,
+    /// Whether the worker waits for items that other workers hold.
+    waits: bool,
+    /// The number of consecutive polls that found their item held.
+    held_in_a_row: usize,
+
+    /// Each item's version in the last listing, or `None` if it had no record.
+    listed: Vec<Option<ListedWrite>>,
+    /// Whether this worker has ever claimed each item.
+    claimed: Vec<bool>,
+    /// The number of collisions left before we list again. `None` if the store refuses to list.
+    collisions_until_listing: Option<usize>,
+}
+
+impl Agenda {
+    /// Creates an empty agenda for a list of `total` items.
+    pub(super) fn new(total: usize, waits: bool) -> Self {
+        Self {
+            queue: VecDeque::new(),
+            skipped: Vec::new(),
+            busy: VecDeque::new(),
+            postponed: Vec::new(),
+            waits,
+            held_in_a_row: 0,
+            listed: vec![None; total],
+            claimed: vec![false; total],
+            collisions_until_listing: Some(0),
+        }
+    }
+
+    /// Queues items that aren't on the agenda, such as one whose run didn't succeed. They go to the
+    /// back, which gives a transient fault time to clear.
+    pub(super) fn add(&mut self, indices: impl IntoIterator<Item = Index>) {
+        self.queue.extend(indices);
+        self.held_in_a_row = 0;
+    }
+
+    /// Returns the next step. Repeated calls return the same step until its outcome is reported.
+    pub(super) fn next_step(&mut self) -> Step {
+        if self.queue.is_empty() && !self.skipped.is_empty() {
+            if self.are_many(self.skipped.len()) {
+                return Step::Survey;
+            }
+            self.queue.extend(self.skipped.drain(..));
+        }
+
+        // Skipping only saves requests if a survey will follow.
+        if self.collisions_until_listing == Some(0) && self.queue.len() > 2 && self.may_survey() {
+            return Step::List;
+        }
+        let must_poll = self.waits || self.held_in_a_row < self.busy.len();
+        let to_poll = if must_poll { self.busy.front() } else { None };
+        match self.queue.front().or(to_poll) {
+            Some(&index) => Step::Try(index),
+            None if self.postponed.is_empty() => Step::End,
+            None => Step::AwaitTeam,
+        }
+    }
+
+    /// Returns the items that will be tried after that of the current [`Step::Try`], unless the
+    /// worker jumps or lists.
+    pub(super) fn following(&self) -> impl Iterator<Item = Index> + '_ {
+        let list = if self.queue.is_empty() { &self.busy } else { &self.queue };
+        list.iter().skip(1).copied()
+    }
+
+    /// Returns the item that will be tried after the one that has just been claimed, if known.
+    pub(super) fn next_to_try(&self) -> Option<Index> {
+        if self.is_waiting() { self.busy.front() } else { self.queue.front() }.copied()
+    }
+
+    /// Whether the item is probably new, in which case reading it early would tell us nothing. A
+    /// short list is never listed, so we can't tell.
+    pub(super) fn seems_new(&self, index: Index) -> bool {
+        let has_listed = self.are_many(self.listed.len());
+        has_listed
+            && !self.is_waiting()
+            && !self.was_claimed(index)
+            && self.listed[index as usize].is_none()
+    }
+
+    /// Ends a [`Step::Try`] whose item is known to be done without a request. That's no collision.
+    pub(super) fn on_known_done(&mut self) {
+        self.held_in_a_row = 0;
+        self.queue.pop_front().or_else(|| self.busy.pop_front());
+    }
+
+    /// Ends a [`Step::Try`] without a request, by moving its queued item to the polled ones.
+    pub(super) fn on_deferred(&mut self) {
+        self.busy.extend(self.queue.pop_front());
+    }
+
+    /// Handles the outcome of [`Step::Try`]. `random` must return a number between 0 and 1.
+    pub(super) fn on_tried(&mut self, outcome: TryOutcome, random: impl FnOnce() -> f64) {
+        let is_still_held = self.is_waiting() && outcome == TryOutcome::Held;
+        self.held_in_a_row = if is_still_held { self.held_in_a_row + 1 } else { 0 };
+
+        let index = self.queue.pop_front().or_else(|| self.busy.pop_front());
+        let index = index.expect("the item that was tried is at the front");
+
+        match outcome {
+            TryOutcome::Claimed => {
+                self.claimed[index as usize] = true;
+                return;
+            }
+            TryOutcome::Held
+            | TryOutcome::Conflict
+            | TryOutcome::NotDue
+            | TryOutcome::LeftToOthers => self.busy.push_back(index),
+            TryOutcome::Postponed => self.postponed.push(index),
+            TryOutcome::Done | TryOutcome::GivenUp => {}
+        }
+        if self.was_claimed(index) {
+            return;
+        }
+
+        // A given-up item isn't a collision. Every worker must read it in order to report it, so a
+        // listing would save nothing.
+        if outcome != TryOutcome::GivenUp
+            && let Some(collisions) = &mut self.collisions_until_listing
+        {
+            *collisions = collisions.saturating_sub(1);
+        }
+        // Jump to a random position. Workers that moved through the list together would race for
+        // every item, and so start their items one at a time. A short queue is cheap to read, so it
+        // keeps the caller's order unless we've just run into another worker.
+        let has_met_worker = matches!(outcome, TryOutcome::Held | TryOutcome::Conflict);
+        if has_met_worker || self.queue.len() > FEW {
+            let distance = random() * self.queue.len() as f64;
+            self.queue.rotate_left(distance as usize);
+        }
+    }
+
+    /// Called when [`Step::AwaitTeam`] completes. Requeues the items that must run alone.
+    pub(super) fn on_alone(&mut self) {
+        self.queue.extend(self.postponed.drain(..));
+    }
+
+    /// Handles the outcome of [`Step::List`]. `listed` has each item's version, and `names` is the
+    /// total number of names in the listing.
+    pub(super) fn on_listed(&mut self, listed: Vec<Option<ListedWrite>>, names: usize) {
+        let is_taken = |&index: &Index| {
+            let (now, before) = (listed[index as usize], self.listed[index as usize]);
+            now.is_some() && now != before && !self.was_claimed(index)
+        };
+        let (taken, left): (Vec<_>, Vec<_>) = self.queue.iter().copied().partition(is_taken);
+        self.skipped.extend(taken);
+        self.queue = left.into();
+        self.listed = listed;
+
+        // List again once collisions have cost slightly more than a listing does.
+        self.collisions_until_listing = Some(names / NAMES_PER_PAGE + 4);
+    }
+
+    /// Returns the items to read for [`Step::List`] when the listing is too long.
+    ///
+    /// Excludes items that this worker has claimed before. It has to try those, to learn whether a
+    /// success is its own.
+    pub(super) fn unclaimed(&self) -> Vec<Index> {
+        self.queue.iter().copied().filter(|&index| !self.was_claimed(index)).collect()
+    }
+
+    /// Handles the results of reading the `unclaimed` items. Returns how many were found to be
+    /// done.
+    ///
+    /// Items without a record keep their order, so that workers that started at different positions
+    /// stay apart.
+    pub(super) fn on_read(&mut self, found: &[Option<Found>]) -> usize {
+        let mut done = 0;
+        for index in std::mem::take(&mut self.queue) {
+            match found[index as usize] {
+                Some(Found::Done) => done += 1,
+                Some(Found::Begun(write)) if self.listed[index as usize] != Some(write) => {
+                    self.listed[index as usize] = Some(write);
+                    self.skipped.push(index);
+                }
+                _ => self.queue.push_back(index),
+            }
+        }
+
+        // Schedule another round of reads. Otherwise we'd try, one at a time, every item that other
+        // workers finish from now on.
+        self.collisions_until_listing = Some(self.queue.len() / READS_PER_COLLISION + 4);
+        done
+    }
+
+    /// Continues as if the listing had shown nothing new.
+    pub(super) fn on_listing_failed(&mut self) {
+        self.collisions_until_listing = Some(self.listed.len() / NAMES_PER_PAGE + FEW);
+    }
+
+    /// Disables listings. The only effect is that the worker sends more requests.
+    pub(super) fn stop_listing(&mut self) {
+        self.collisions_until_listing = None;
+    }
+
+    /// Returns the items for [`Step::Survey`] to check.
+    pub(super) fn to_survey(&self) -> Vec<Index> {
+        self.skipped.iter().chain(&self.busy).copied().collect()
+    }
+
+    /// Handles the outcome of [`Step::Survey`]. Returns how many more items are now known to be
+    /// done. `position` is where in the remaining items to continue, between 0 and 1.
+    pub(super) fn on_surveyed(&mut self, is_done: impl Fn(Index) -> bool, position: f64) -> usize {
+        let before = self.skipped.len() + self.busy.len();
+        self.busy.retain(|&index| !is_done(index));
+        self.skipped.retain(|&index| !is_done(index));
+        let done = before - self.skipped.len() - self.busy.len();
+        self.skipped.sort_unstable();
+        let first = position * self.skipped.len() as f64;
+        self.skipped.rotate_left(first as usize);
+        self.queue.extend(self.skipped.drain(..));
+
+        // Require a collision before the next listing, or it could skip the whole queue again
+        // before we've tried any item.
+        if let Some(collisions) = &mut self.collisions_until_listing {
+            *collisions = (*collisions).max(1);
+        }
+        done
+    }
+
+    /// Whether the only remaining work is to poll busy items.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.queue.is_empty() && self.skipped.is_empty()
+    }
+
+    pub(super) fn was_claimed(&self, index: Index) -> bool {
+        self.claimed[index as usize]
+    }
+
+    /// Returns the items that the worker is polling.
+    pub(super) fn polled(&self) -> &VecDeque<Index> {
+        &self.busy
+    }
+
+    /// Whether the worker should pause after a poll with this `outcome`. Must be called before
+    /// [`on_tried`](Self::on_tried).
+    pub(super) fn pauses_after(&self, outcome: TryOutcome) -> bool {
+        match outcome {
+            TryOutcome::Conflict | TryOutcome::NotDue => true,
+            TryOutcome::Held => self.waits,
+            // A worker that doesn't wait never pauses after a held item. If a `LeftToOthers` item
+            // stops it from returning, it must pause here, or it would poll both items in a busy
+            // loop.
+            TryOutcome::LeftToOthers => !self.waits && self.held_in_a_row > 0,
+            _ => false,
+        }
+    }
+
+    /// Whether to leave the next item to other workers and keep looking for one that nobody has
+    /// tried.
+    ///
+    /// We stop looking after a few items. In a rerun every item has been tried, so we'd otherwise
+    /// read them all before running any. In a long list, the `team_size` workers of a call look at
+    /// different items, so each needs to look at fewer.
+    pub(super) fn may_find_new(&self, team_size: usize) -> bool {
+        let lookers = if self.are_many(self.listed.len()) { team_size } else { 1 };
+        self.queue.len() > 1 && self.busy.len() * lookers < FEW
+    }
+
+    /// Whether so many items are left that a survey could still be worthwhile.
+    pub(super) fn may_survey(&self) -> bool {
+        self.are_many(self.queue.len() + self.skipped.len())
+    }
+
+    fn are_many(&self, count: usize) -> bool {
+        count > FEW.max(self.listed.len() / FEW)
+    }
+}

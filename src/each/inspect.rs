@@ -1,0 +1,209 @@
+//! Read-only views of a batch: its status counts, and a dry run.
+
+use std::collections::{HashMap, HashSet};
+use std::future::ready;
+use std::time::SystemTime;
+
+use crate::inspect::{EndReason, ListedName, LockInfo, Owner};
+use crate::store::Store;
+use futures::{StreamExt, TryStreamExt, stream};
+use proto::types::error::Result;
+use proto::types::time::WallTime;
+use proto::types::token::FencingToken;
+use serde::Serialize;
+
+use crate::each::items::{Index, Items};
+use crate::each::names::Part;
+use crate::each::record::{BatchRecord, Plan};
+use crate::each::report::{Failure, last_reason};
+use crate::each::settings::{CONCURRENT_READS, Settings};
+use crate::each::survey::{Survey, done_until, read_items};
+use crate::output::{self, Output};
+use proto::record::rfc3339_or_null;
+
+/// The status of a batch, computed from its records by [`Each::inspect`](super::Each::inspect).
+///
+/// An item has no record until a worker starts it, so this can't tell you whether a whole list is
+/// complete.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct BatchInfo {
+    /// The name of the batch.
+    pub prefix: String,
+    /// The number of distinct items in the first call's list. Later calls may pass other items.
+    pub first_list_length: usize,
+    /// The number of items with a valid success, from any call's list.
+    pub succeeded: usize,
+    /// The running items, sorted by item. This includes a dead worker's item until its lease [seems
+    /// expired](LockInfo::seems_expired).
+    pub running: Vec<RunningItem>,
+    /// The items whose last attempt failed or crashed, sorted by item. They may still be retried.
+    pub failures: Vec<Failure>,
+    /// Like `failures`, but for items whose last attempt was interrupted, for example by Ctrl-C.
+    pub interrupted: Vec<Failure>,
+    /// `first_list_length` minus all the items counted above, but at least 0. This is too low if
+    /// later calls have run other items.
+    pub not_started: usize,
+    /// When any item's record was last written, by the store's clock. Falls back to the batch's own
+    /// record if no item has one. `None` if the store doesn't timestamp its objects.
+    #[serde(serialize_with = "rfc3339_or_null")]
+    pub changed_at: Option<SystemTime>,
+}
+
+/// An item that a worker is running.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct RunningItem {
+    /// The item. A long item is truncated and ends with `…`.
+    pub item: String,
+    /// The worker that is running the item, including its host.
+    pub owner: Owner,
+    /// When the current attempt started, by that worker's clock.
+    #[serde(serialize_with = "rfc3339_or_null")]
+    pub started_at: SystemTime,
+}
+
+/// Counts the batch's items by status. Returns `None` if the batch hasn't started.
+pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
+    let own_record = BatchRecord::new(settings).read().await?;
+    let Some(plan) = Plan::of(&own_record)? else { return Ok(None) };
+    let now = WallTime::from(settings.store.time_of_read(&own_record).await?);
+
+    let Settings { store, prefix, .. } = settings.clone();
+    let folder = format!("{prefix}/");
+    let mut keys_with_output = HashSet::new();
+    let names = store.listing(&folder).names().try_filter(|listed| {
+        keys_with_output.extend(listed.name.strip_suffix(output::SUFFIX).map(str::to_owned));
+        ready(listed.name != own_record.name && !listed.name[folder.len()..].contains('/'))
+    });
+    let read = |listed: ListedName| {
+        let lock = store.lock(listed.name);
+        async move { lock.inspect().await }
+    };
+    let mut records = names.map_ok(read).try_buffer_unordered(CONCURRENT_READS).boxed();
+
+    let mut succeeded = 0;
+    let mut running = Vec::new();
+    let mut failures = Vec::new();
+    let mut interrupted = Vec::new();
+    let mut failed_tokens = HashMap::new();
+    let mut changed_at = None;
+    while let Some(info) = records.try_next().await? {
+        changed_at = changed_at.max(info.last_modified);
+        let last_part = &info.name[folder.len()..];
+        let holder = if info.seems_expired(now.into()) { None } else { info.holders.first() };
+        let item = match Part::of(&info.name) {
+            Some((_, Part::Item(item))) => item,
+            _ => last_part.to_owned(),
+        };
+
+        if done_until(&info, now).is_some() {
+            succeeded += 1;
+        } else if let Some(run) = holder.filter(|holder| holder.is_run) {
+            let (owner, started_at) = (run.owner.clone(), run.acquired_at);
+            running.push(RunningItem { item, owner, started_at });
+        } else {
+            failed_tokens.extend(failed_token(&info).map(|token| (info.name.clone(), token)));
+            let list = if was_interrupted(&info) { &mut interrupted } else { &mut failures };
+            list.extend(failure_in(info, item));
+        }
+    }
+    drop(records);
+
+    failed_tokens.retain(|key, _| keys_with_output.contains(key));
+    let mut reads = Vec::new();
+    for failure in failures.iter_mut().chain(&mut interrupted) {
+        if let Some(&token) = failed_tokens.get(&failure.key) {
+            reads.push(read_last_line(&store, failure, token));
+        }
+    }
+    stream::iter(reads).buffer_unordered(CONCURRENT_READS).count().await;
+
+    failures.sort_by(|a, b| a.item.cmp(&b.item));
+    interrupted.sort_by(|a, b| a.item.cmp(&b.item));
+    running.sort_by(|a, b| a.item.cmp(&b.item));
+    let changed_at = changed_at.or(own_record.last_modified);
+    let started = succeeded + running.len() + failures.len() + interrupted.len();
+    Ok(Some(BatchInfo {
+        prefix,
+        first_list_length: plan.first_list_length,
+        succeeded,
+        running,
+        failures,
+        interrupted,
+        not_started: plan.first_list_length.saturating_sub(started),
+        changed_at,
+    }))
+}
+
+/// Fills in the last line of each failure whose latest attempt has stored its output.
+pub(super) async fn read_last_lines(store: &Store, failures: &mut [Failure]) {
+    let mut reads = Vec::new();
+    for failure in failures {
+        reads.push(async move {
+            // If there has been another attempt since, its output doesn't explain this failure.
+            if let Ok(info) = store.lock(&failure.key).inspect().await
+                && info.attempts == failure.attempts
+                && let Some(token) = failed_token(&info)
+            {
+                read_last_line(store, failure, token).await;
+            }
+        });
+    }
+    stream::iter(reads).buffer_unordered(CONCURRENT_READS).count().await;
+}
+
+/// Fills in the last line of the attempt with this `token`. Errors are only logged, because the
+/// failure is worth reporting without it.
+async fn read_last_line(store: &Store, failure: &mut Failure, token: FencingToken) {
+    match Output::new(store.clone(), failure.key.clone()).read(token).await {
+        Ok(text) => {
+            let line = text.as_deref().and_then(|text| text.lines().next_back());
+            failure.last_line = line.map(|line| line.trim().to_owned());
+        }
+        Err(error) => tracing::warn!(key = failure.key, %error, "the stored output was not read"),
+    }
+}
+
+/// Returns the token of the key's last attempt, if it was unsuccessful. A run that is still in the
+/// record is later than any attempt in the history.
+fn failed_token(info: &LockInfo) -> Option<FencingToken> {
+    if info.run().is_some() { None } else { info.last_failure().map(|attempt| attempt.token) }
+}
+
+/// Whether the last attempt was interrupted. If the record still shows a run, that run is the last
+/// attempt, and it crashed.
+fn was_interrupted(info: &LockInfo) -> bool {
+    info.run().is_none() && info.last_failure().is_some_and(|it| it.ended == EndReason::Interrupted)
+}
+
+/// Returns the failure of `item`, if any. Its record `info` must have no valid success or live run.
+fn failure_in(info: LockInfo, item: String) -> Option<Failure> {
+    let (attempts, reason) = match &info.problem {
+        Some(problem) => (0, format!("its record is unreadable: {problem}")),
+        // The record doesn't count a crash until another worker takes over, so add it here.
+        None if info.run().is_some() => (info.attempts.saturating_add(1), "expired".to_owned()),
+        None if info.attempts > 0 => (info.attempts, last_reason(&info)),
+        None => return None,
+    };
+    Some(Failure { item, key: info.name, attempts, reason, last_line: None })
+}
+
+/// Returns the items that are neither done nor given up, in list order.
+pub(super) async fn pending(settings: &Settings, items: &Items) -> Result<Vec<Index>> {
+    // Fail if the batch's record can't be read, as a real call would.
+    let own_record = BatchRecord::new(settings).read().await?;
+    let preview = Survey::new(settings, items).preview(&own_record).await?;
+
+    let now = settings.store.clock().now().wall;
+    let mut pending = preview.new;
+    let mut records = read_items(settings, items, preview.to_read);
+    while let Some((index, info)) = records.try_next().await? {
+        let is_given_up = settings.max_attempts.is_some_and(|limit| info.attempts >= limit);
+        if !is_given_up && done_until(&info, now).is_none() {
+            pending.push(index);
+        }
+    }
+    pending.sort_unstable();
+    Ok(pending)
+}

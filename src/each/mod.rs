@@ -1,0 +1,587 @@
+//! Shares a list of items among any number of workers, so that each item succeeds once.
+//!
+//! Each item is a [`once`](crate::once) key, and that key alone decides which worker runs it.
+//! Workers don't know about each other, so they can start, stop or die at any time. This module
+//! adds only the order in which a worker tries the items, and the rule for when it may stop.
+//!
+//! The items under one prefix form a *batch*. A batch never restarts under the same prefix, and
+//! workers never erase a success. Its status isn't stored, but is [computed](Each::inspect) from
+//! the items' records.
+
+mod agenda;
+mod batch;
+mod blame;
+mod bulletin;
+mod estimate;
+mod inspect;
+mod items;
+mod lister;
+mod lookahead;
+mod names;
+mod record;
+mod report;
+mod segments;
+mod settings;
+mod shared_reads;
+mod summary;
+mod survey;
+mod team;
+
+use std::collections::HashMap;
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::inspect::Kind;
+use crate::lease::guard::LockGuard;
+use crate::lease::options::LockOptions;
+use crate::once::check_key;
+use crate::storage::key::escape::escape;
+use crate::store::Store;
+use futures::future::{BoxFuture, FutureExt, join_all};
+use proto::types::error::{Error, ErrorKind, Result};
+
+pub use crate::each::batch::{Batch, Claim};
+pub use crate::each::bulletin::{Bulletin, Turn};
+pub use crate::each::estimate::{Estimate, Estimator};
+pub use crate::each::inspect::{BatchInfo, RunningItem};
+use crate::each::items::Index;
+pub use crate::each::items::Items;
+pub use crate::each::lister::words_for_listing;
+pub(crate) use crate::each::names::NEW_PREFIX_HINT;
+pub use crate::each::names::Part;
+use crate::each::record::BatchRecord;
+pub use crate::each::record::Plan;
+pub use crate::each::report::{Failure, Progress, Report, shorten};
+use crate::each::settings::Settings;
+use crate::each::shared_reads::SharedReads;
+use crate::each::team::Member;
+pub use crate::each::team::Team;
+
+/// The range that [`Once::retention`](crate::once::Once::retention) accepts.
+const RETENTIONS: RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_secs(36_525 * 24 * 60 * 60);
+
+/// A handle for working through a list of items, shared among all processes that make the same
+/// call. Cheap to clone.
+///
+/// A worker runs one item at a time, in no guaranteed order. When there's nothing left to start, it
+/// waits for the items that other workers are running, and takes over any whose worker has died.
+/// The call therefore ends only when every item is done or given up. A later call runs only what is
+/// missing.
+///
+/// An item's key is `PREFIX/` followed by its [escaped](crate::escape) text. As with
+/// [`Once`](crate::once::Once), **a crash can repeat the work** for an item.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> leaselock::Result<()> {
+/// # let store = leaselock::open("memory:///").await?;
+/// # async fn load(_file: &str) -> std::io::Result<()> { Ok(()) }
+/// let files = ["in/a.csv", "in/b.csv", "in/c.csv"];
+/// let each = store.each("import/2026-12-29").max_attempts(3);
+/// let report = each.run(files, async |file, _guard| load(file).await).await?;
+/// assert_eq!(report.done, 3);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct Each {
+    is_key_trusted: bool,
+    settings: Settings,
+}
+
+impl fmt::Debug for Each {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Each")
+            .field("prefix", &self.settings.prefix)
+            .field("store", &self.settings.store.url())
+            .finish_non_exhaustive()
+    }
+}
+
+impl Each {
+    pub(crate) fn new(store: Store, prefix: String) -> Self {
+        Self { is_key_trusted: false, settings: Settings::new(store, prefix) }
+    }
+
+    /// Returns the batch's prefix: the part of each item's key before the last slash.
+    pub fn prefix(&self) -> &str {
+        &self.settings.prefix
+    }
+
+    /// Replaces all lock options, including any set earlier, so call this first. See
+    /// [`LockOptions`] for the options that apply here.
+    #[must_use = "it returns the changed value"]
+    pub fn options(mut self, options: LockOptions) -> Self {
+        self.settings.options = options;
+        self
+    }
+
+    /// Sets how long an item's lease lasts without renewal. Defaults to 30 s. See
+    /// [`LockOptions::ttl()`].
+    #[must_use = "it returns the changed value"]
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.settings.options = self.settings.options.ttl(ttl);
+        self
+    }
+
+    /// Sets the label that identifies this worker to other processes. See [`LockOptions::owner()`].
+    #[must_use = "it returns the changed value"]
+    pub fn owner(mut self, label: impl Into<String>) -> Self {
+        self.settings.options = self.settings.options.owner(label);
+        self
+    }
+
+    /// Sets a free-text note to store in the record. See [`LockOptions::note()`].
+    #[must_use = "it returns the changed value"]
+    pub fn note(mut self, text: impl Into<String>) -> Self {
+        self.settings.options = self.settings.options.note(text);
+        self
+    }
+
+    /// Sets whether the store's clock may be used to prove that another holder's lease has expired.
+    /// See [`LockOptions::store_clock()`].
+    #[must_use = "it returns the changed value"]
+    pub fn store_clock(mut self, on: bool) -> Self {
+        self.settings.options = self.settings.options.store_clock(on);
+        self
+    }
+
+    /// Sets how many attempts to allow for an item before giving up on it.
+    ///
+    /// Attempts by all workers count, including crashes. See
+    /// [`Once::max_attempts`](crate::once::Once::max_attempts). Later calls also skip the item,
+    /// unless they have a higher limit or you [forget](crate::once::Once::forget) its key.
+    ///
+    /// An item's last attempt is treated specially:
+    /// - A worker whose attempts are failing leaves it to the other workers. If it sees none, it
+    ///   makes the attempt itself after about 5 s.
+    /// - If the item has crashed, the attempt waits until no other item of [the same
+    ///   call](Self::run_concurrently) is running.
+    ///
+    /// Without a limit, a worker tries each item at most once. A call that has had successes tries
+    /// every item before giving up on it, so a bad item gets an attempt or two from each such call
+    /// in turn. Workers still take over after a crash or an interruption, and a later call retries
+    /// the failed items.
+    #[must_use = "it returns the changed value"]
+    pub fn max_attempts(mut self, limit: u32) -> Self {
+        self.settings.max_attempts = Some(limit);
+        self
+    }
+
+    /// Stops starting new items once this call has made this many unsuccessful attempts.
+    ///
+    /// This is like GNU parallel's `--halt soon,fail=N`. Running items continue, and so do other
+    /// calls. The report is then marked as [halted](Report::is_halted).
+    #[must_use = "it returns the changed value"]
+    pub fn max_failures(mut self, limit: u32) -> Self {
+        self.settings.max_failures = Some(limit);
+        self
+    }
+
+    /// Sets whether a worker waits when all remaining items are held by other workers.
+    ///
+    /// Defaults to `true`. At least one worker must wait, or nobody takes over from a worker that
+    /// dies.
+    ///
+    /// A worker that doesn't wait returns instead, and reports how many items are still
+    /// [open](Report::open). It does stay for an item that nobody holds, such as one whose next
+    /// attempt isn't due yet. It leaves an item's [last attempt](Self::max_attempts) to other
+    /// workers only if it has had no success, or three failures since its last one.
+    ///
+    /// **Don't turn this off inside [`once`](crate::once).** The call could return `Ok` with items
+    /// still open, and the outer key would count as done even if they later fail.
+    #[must_use = "it returns the changed value"]
+    pub fn wait(mut self, on: bool) -> Self {
+        self.settings.waits = on;
+        self
+    }
+
+    /// Sets the minimum delay between two attempts at an item. Workers run other items in the
+    /// meantime. See [`Once::retry_after`](crate::once::Once::retry_after).
+    #[must_use = "it returns the changed value"]
+    pub fn retry_after(mut self, time: Duration) -> Self {
+        self.settings.retry_after = Some(time);
+        self
+    }
+
+    /// Sets how long an item counts as done.
+    ///
+    /// Defaults to forever. Choose a time that outlasts the batch and all its reruns. See
+    /// [`Once::retention`](crate::once::Once::retention).
+    #[must_use = "it returns the changed value"]
+    pub fn retention(mut self, time: Duration) -> Self {
+        self.settings.retention = Some(time);
+        self
+    }
+
+    /// Sets how long to keep trying to record a success if the store fails. See
+    /// [`Once::record_timeout`](crate::once::Once::record_timeout).
+    #[must_use = "it returns the changed value"]
+    pub fn record_timeout(mut self, time: Duration) -> Self {
+        self.settings.record_timeout = Some(time);
+        self
+    }
+
+    /// Sets whether to accept a prefix that contains a word such as `null`, or a placeholder such
+    /// as `{day}`. Items may always contain these. See [`Once::trust_key`](crate::once::Once::trust_key).
+    #[must_use = "it returns the changed value"]
+    pub fn trust_key(mut self, is_trusted: bool) -> Self {
+        self.is_key_trusted = is_trusted;
+        self
+    }
+
+    /// Sets a callback to run whenever a worker's [`Progress`] changes, even while it's waiting for
+    /// other workers. The callback runs in the worker's task, so it must not block.
+    #[must_use = "it returns the changed value"]
+    pub fn on_progress(mut self, observe: impl Fn(Progress) + Send + Sync + 'static) -> Self {
+        self.settings.observer = Some(Arc::new(observe));
+        self
+    }
+
+    /// Runs `work` for each item that this worker claims, and returns once all items are done or
+    /// given up.
+    ///
+    /// If an item fails, the other items still run, and the call fails at the end. If an item's
+    /// lease is lost, its work is dropped, which counts as an attempt.
+    ///
+    /// When `work` returns an error, only the error's type is stored, because its message may
+    /// contain secrets. The message is logged and included in this worker's report.
+    ///
+    /// `work` is cloned for each item. To mutate a captured variable, put it in a `Mutex`, or write
+    /// the loop yourself with [`start`](Self::start).
+    ///
+    /// # Errors
+    /// - [`GaveUp`](ErrorKind::GaveUp): some items failed, or were left undone because the [failure
+    ///   limit](Self::max_failures) was reached. `error.find::<Report>()` returns the report.
+    /// - [`Unconfirmed`](ErrorKind::Unconfirmed): see [`Once::run`](crate::once::Once::run).
+    /// - Any error from [`start`](Self::start) or [`Batch::next`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops the current item's work, and another worker then takes the item
+    /// over. If the work has already returned, its success is still recorded.
+    /// [Tasks spawned by the work keep running](crate#work-that-outlives-its-call).
+    pub async fn run<E: fmt::Display>(
+        &self,
+        items: impl IntoIterator<Item = impl AsRef<str>>,
+        work: impl AsyncFn(&str, &LockGuard) -> Result<(), E> + Clone,
+    ) -> Result<Report> {
+        // A worker takes several kilobytes, so box it to keep the caller's future small.
+        conclude(vec![Box::pin(work_through(self.start(items)?, work)).await?])
+    }
+
+    /// [Runs](Self::run) `work` on up to `concurrency` items at a time, all in the caller's task.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn fetch(_url: &str) -> std::io::Result<()> { Ok(()) }
+    /// let urls = ["https://example.com/a", "https://example.com/b"];
+    /// let each = store.each("fetch");
+    /// each.run_concurrently(urls, 8, async |url, _| fetch(url).await).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// The same as [`run`](Self::run), plus [`InvalidOptions`](ErrorKind::InvalidOptions) if
+    /// `concurrency` is 0. An error is returned only after all running work has ended.
+    ///
+    /// # Cancel safety
+    /// The same as [`run`](Self::run).
+    pub async fn run_concurrently<E: fmt::Display>(
+        &self,
+        items: impl IntoIterator<Item = impl AsRef<str>>,
+        concurrency: usize,
+        work: impl AsyncFn(&str, &LockGuard) -> Result<(), E> + Clone,
+    ) -> Result<Report> {
+        let mut workers = Vec::new();
+        for batch in self.start_many(items, concurrency)? {
+            workers.push(work_through(batch, work.clone()));
+        }
+        conclude(join_all(workers).await.into_iter().collect::<Result<_>>()?)
+    }
+
+    /// Creates a worker that you drive yourself, for work that doesn't fit in a closure.
+    ///
+    /// This sends no requests. An item can be any non-empty string, and duplicates count once.
+    ///
+    /// # Errors
+    /// - [`InvalidName`](ErrorKind::InvalidName): an item is empty or over 1 MiB, or the prefix is
+    ///   invalid, is too long, or looks as if it was built from a missing value.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): a limit is 0, the retention is invalid, or
+    ///   the list has over 5 million items or 256 MiB.
+    ///
+    /// # Examples
+    /// ```
+    /// use leaselock::each::Claim;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn load(_file: &str) -> std::io::Result<()> { Ok(()) }
+    /// let mut batch = store.each("import/2026-12-29").start(["a.csv", "b.csv"])?;
+    /// while let Some(Claim { item, run, .. }) = batch.next().await? {
+    ///     match run.guard().run(load(&item)).await? {
+    ///         Ok(()) => run.finish(&()).await?,
+    ///         Err(error) => {
+    ///             eprintln!("{item}: {error}"); // may contain secrets, so don't store it
+    ///             run.fail("the load failed").await?;
+    ///         }
+    ///     }
+    /// }
+    /// batch.report().into_result()?; // fails if an item has failed
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn start(&self, items: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Batch> {
+        let items = Items::new(items)?;
+        self.validate(&items)?;
+        Ok(Batch::new(self.settings.clone(), items, None, SharedReads::default()))
+    }
+
+    /// Like [`start`](Self::start), but creates `count` workers in this process, or one per item if
+    /// there are fewer items.
+    ///
+    /// The workers share the list and form a [`Team`]. You must drive or drop all of them, because
+    /// one may wait for the others to end. Afterwards, [merge](Report::merge) their reports.
+    ///
+    /// # Errors
+    /// The same as [`start`](Self::start). Also fails if `count` is 0.
+    #[doc(hidden)]
+    pub fn start_many(
+        &self,
+        items: impl IntoIterator<Item = impl AsRef<str>>,
+        count: usize,
+    ) -> Result<Vec<Batch>> {
+        if count == 0 {
+            return Err(invalid_options("a batch needs at least one worker, not 0"));
+        }
+        let items = Items::new(items)?;
+        self.validate(&items)?;
+
+        let reads = SharedReads::default();
+        let start = |team| Batch::new(self.settings.clone(), items.clone(), team, reads.clone());
+        Ok(match count.min(items.len()) {
+            0 | 1 => vec![start(None)],
+            size => {
+                let team = Member::team_of(size, items.len());
+                team.into_iter().map(|member| start(Some(Box::new(member)))).collect()
+            }
+        })
+    }
+
+    /// Like [`start`](Self::start), but takes a prepared list. The worker can optionally belong to
+    /// a `team` of processes.
+    ///
+    /// # Errors
+    /// The same as [`start`](Self::start).
+    #[doc(hidden)]
+    pub fn start_in(&self, items: &Items, team: Option<Box<dyn Team>>) -> Result<Batch> {
+        self.validate(items)?;
+        Ok(Batch::new(self.settings.clone(), items.clone(), team, SharedReads::default()))
+    }
+
+    /// Returns the items that are neither done nor given up, in list order.
+    ///
+    /// This is a dry run: it writes nothing. It skips the same reads that a real call would skip,
+    /// and also those of items that the listing lacks.
+    ///
+    /// # Errors
+    /// Any error from [`start`](Self::start) or [`Batch::next`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    #[doc(hidden)]
+    pub async fn pending<'a>(&self, items: &'a Items) -> Result<Vec<&'a str>> {
+        self.validate(items)?;
+        let pending = self.boxed_pending(items).await?;
+        Ok(pending.into_iter().map(|index| items.text(index)).collect())
+    }
+
+    /// Counts the items that have succeeded, are running or have failed. Returns `None` if the
+    /// batch has never started.
+    ///
+    /// This lists the names under the prefix. Every key directly under it counts as an item, and
+    /// costs one read. So does the stored output of a failed item.
+    ///
+    /// # Errors
+    /// [`InvalidName`](ErrorKind::InvalidName), [`UnreadableRecord`](ErrorKind::UnreadableRecord),
+    /// or a storage error. An item whose record is unreadable is reported as a [`Failure`] instead.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn inspect(&self) -> Result<Option<BatchInfo>> {
+        self.boxed_count().await
+    }
+
+    /// Creates an estimator of all workers' progress with `items`. Sends no request.
+    #[doc(hidden)]
+    pub fn estimator(&self, items: &Items) -> Estimator {
+        Estimator::new(&self.settings, items)
+    }
+
+    /// Fills in the [`last_line`](Failure::last_line) of each failure that has one. Costs two reads
+    /// per failure, and skips those that can't be read.
+    ///
+    /// # Cancel safety
+    /// Cancel safe. The lines that were already read are kept.
+    #[doc(hidden)]
+    pub fn read_last_lines<'a>(&'a self, failures: &'a mut [Failure]) -> BoxFuture<'a, ()> {
+        inspect::read_last_lines(&self.settings.store, failures).boxed()
+    }
+
+    /// Reads the batch's plan with one request. Returns `None` if the batch has never started.
+    ///
+    /// # Errors
+    /// [`InvalidName`](ErrorKind::InvalidName), [`UnreadableRecord`](ErrorKind::UnreadableRecord),
+    /// or a storage error.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    #[doc(hidden)]
+    pub async fn plan(&self) -> Result<Option<Plan>> {
+        Plan::of(&BatchRecord::new(&self.settings).read().await?)
+    }
+
+    fn boxed_pending<'a>(&'a self, items: &'a Items) -> BoxFuture<'a, Result<Vec<Index>>> {
+        inspect::pending(&self.settings, items).boxed()
+    }
+
+    fn boxed_count(&self) -> BoxFuture<'_, Result<Option<BatchInfo>>> {
+        inspect::count(&self.settings).boxed()
+    }
+
+    /// Validates as much as possible up front, so that a bad item can't end the batch after hours
+    /// of work.
+    fn validate(&self, items: &Items) -> Result<()> {
+        let Settings { store, prefix, options, .. } = &self.settings;
+        if !self.is_key_trusted {
+            check_key(prefix, &[])?;
+        }
+        store.validate_name(Kind::Once, prefix)?;
+        store.validate_name(Kind::Once, &names::batch_key(prefix))?;
+        // An escaped item can only be invalid by making its key too long. Most prefixes leave space
+        // for the longest possible item, and then we needn't check each one.
+        let longest = format!("{prefix}/{}", escape([0xFF; 200])?);
+        if store.validate_name(Kind::Once, &longest).is_err() {
+            for index in items.indices() {
+                store.validate_name(Kind::Once, &items.key(prefix, index))?;
+            }
+        }
+
+        if self.settings.max_attempts == Some(0) {
+            return Err(invalid_options("the limit on attempts must be at least 1, not 0"));
+        }
+        if self.settings.max_failures == Some(0) {
+            return Err(invalid_options("the limit on failures must be at least 1, not 0"));
+        }
+        // `Once` also checks the retention, but only after the batch has started, and never in a
+        // dry run.
+        if let Some(retention) = self.settings.retention {
+            if !RETENTIONS.contains(&retention) {
+                let message = format!("the retention must be 1 s to 100 years, not {retention:?}");
+                return Err(invalid_options(&message));
+            }
+            if !options.store_clock {
+                return Err(invalid_options("a retention needs the store's clock")
+                    .with_hint("leave out the retention, or leave `store_clock` on"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The error messages that the work returned in this worker, keyed by item and attempt number.
+type OwnErrors = HashMap<(String, u32), String>;
+
+/// Distinguishes the work's errors from ours, even if the work uses this library too.
+enum AttemptError {
+    Work(String),
+    Library(Error),
+}
+
+impl From<Error> for AttemptError {
+    fn from(error: Error) -> Self {
+        Self::Library(error)
+    }
+}
+
+/// Calls `work` by value, because the compiler can't prove that the future from a call by reference
+/// is `Send`.
+async fn call_once<T>(
+    work: impl AsyncFnOnce(&str, &LockGuard) -> T,
+    item: &str,
+    guard: &LockGuard,
+) -> T {
+    work(item, guard).await
+}
+
+/// Runs `work` for each item that `batch` claims.
+async fn work_through<E: fmt::Display>(
+    mut batch: Batch,
+    work: impl AsyncFn(&str, &LockGuard) -> Result<(), E> + Clone,
+) -> Result<(Report, OwnErrors)> {
+    let mut own_errors = HashMap::new();
+
+    while let Some(Claim { item, key, run }) = batch.next().await? {
+        let attempt = run.attempt();
+        let work = work.clone();
+        let attempted = async |guard: &LockGuard| {
+            call_once(work, &item, guard).await.map_err(|error| {
+                guard.mark_failed_with::<E>();
+                AttemptError::Work(format!("{error:#}"))
+            })
+        };
+        if let Err(error) = run.with(attempted).await {
+            on_attempt_failed(error, &key, (item, attempt), &mut own_errors)?;
+        }
+    }
+
+    Ok((batch.report(), own_errors))
+}
+
+/// Logs a failed attempt, and saves the work's error message. Returns the `error` if it's fatal to
+/// the worker.
+fn on_attempt_failed(
+    error: AttemptError,
+    key: &str,
+    (item, attempt): (String, u32),
+    own_errors: &mut OwnErrors,
+) -> Result<()> {
+    match error {
+        AttemptError::Work(error) => {
+            tracing::warn!(key, attempt, %error, "the work of an item failed");
+            own_errors.insert((item, attempt), error);
+        }
+        // Not fatal: `Batch::next` finds out what happened to the item.
+        AttemptError::Library(error) if error.kind() == ErrorKind::Lost => {
+            tracing::warn!(key, attempt, %error, "the lease of an item was lost");
+        }
+        AttemptError::Library(error) => return Err(error),
+    }
+    Ok(())
+}
+
+/// Combines the reports of the finished `workers` into the call's result.
+fn conclude(workers: Vec<(Report, OwnErrors)>) -> Result<Report> {
+    let (reports, own_errors): (Vec<_>, Vec<_>) = workers.into_iter().unzip();
+    let mut report = reports.into_iter().reduce(Report::merge).unwrap_or_default();
+
+    // The store has only each error's type, so get the message from the worker that made the
+    // attempt.
+    let mut texts: OwnErrors = own_errors.into_iter().flatten().collect();
+    for failure in &mut report.failures {
+        if let Some(text) = texts.remove(&(failure.item.clone(), failure.attempts)) {
+            failure.reason = text;
+        }
+    }
+    report.into_result()
+}
+
+fn invalid_options(message: &str) -> Error {
+    Error::new(ErrorKind::InvalidOptions, message)
+}

@@ -1,0 +1,201 @@
+//! A worker's progress updates and final report.
+
+use std::collections::{HashMap, HashSet};
+use std::fmt;
+
+use crate::inspect::{EndReason, LockInfo, PastHolder};
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::text::printable;
+use serde::{Deserialize, Serialize};
+
+/// The progress of a batch, as far as one worker knows. Use [`Each::inspect`](super::Each::inspect)
+/// for counts across all workers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Progress {
+    /// The number of distinct items.
+    pub total: usize,
+    /// The number of items that this worker knows are done. It learns about most of the other
+    /// workers' items only near the end.
+    pub done: usize,
+    /// The number of items that this worker knows have been given up. Without an attempt limit,
+    /// this also counts items that failed in this worker and are still unresolved.
+    pub failed: usize,
+    /// The number of items that this worker ran and whose success is recorded in the store.
+    pub ran_here: usize,
+    /// The number of items that this worker is waiting for, because other workers are running them
+    /// or their next attempt isn't due. This is 0 while the worker has anything else to do.
+    #[serde(default)]
+    pub waiting_for: usize,
+}
+
+/// The outcome of a batch: how many items are done, and which failed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Report {
+    /// The number of distinct items.
+    pub total: usize,
+    /// The number of items whose success is recorded in the store, by any worker or earlier call.
+    pub done: usize,
+    /// How many of the done items this worker ran.
+    pub ran_here: usize,
+    /// The items that were given up. They are in list order if the worker waits.
+    pub failures: Vec<Failure>,
+    /// The number of items that other workers were still running when this worker returned. Always
+    /// 0 unless [waiting](super::Each::wait) is turned off.
+    pub open: usize,
+    /// The open items, so that [`merge`](Self::merge) can tell whether another worker saw them end.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) open_items: Vec<String>,
+    /// Whether the worker stopped at its [failure limit](super::Each::max_failures).
+    ///
+    /// If so, `done` counts only the items that the worker knows about, and `failures` also
+    /// includes items that failed in this worker but weren't given up.
+    #[serde(rename = "halted", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_halted: bool,
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { total, done, ran_here, .. } = self;
+        write!(f, "{done} of {total} items succeeded, {ran_here} of them here")
+    }
+}
+
+/// A failed batch's error has the report as its cause.
+impl std::error::Error for Report {}
+
+impl Report {
+    /// Converts a [`Batch`](super::Batch)'s report into the result that
+    /// [`Each::run`](super::Each::run) would have returned.
+    ///
+    /// # Errors
+    /// [`GaveUp`](ErrorKind::GaveUp), unless every item is done or [`open`](Self::open). Use
+    /// [`Error::find`] to get this report back from the error.
+    pub fn into_result(self) -> Result<Self> {
+        if self.done + self.open == self.total {
+            return Ok(self);
+        }
+        let mut message = match &self.failures[..] {
+            [] => "the batch stopped early".to_owned(),
+            [only] => format!("an item failed: {only}"),
+            all @ [first, ..] => format!("{} items failed, such as {first}", all.len()),
+        };
+        if self.is_halted {
+            message += "; no further item was started, because of max_failures";
+        }
+        Err(Error::new(ErrorKind::GaveUp, format!("{self}; {message}")).caused_by(self))
+    }
+
+    /// Returns whether every item is done.
+    pub fn is_success(&self) -> bool {
+        self.done == self.total
+    }
+
+    /// Combines the reports of two workers. Both must have had the same list, and must have ended.
+    #[doc(hidden)]
+    pub fn merge(self, other: Self) -> Self {
+        let ran_here = self.ran_here + other.ran_here;
+        // One worker may have seen a later attempt at an item than the other.
+        let mut seen = [&self.failures[..], &other.failures[..]].concat();
+        seen.sort_by_key(|failure| failure.attempts);
+        let latest: HashMap<_, _> = seen.iter().map(|failure| (&failure.key, failure)).collect();
+
+        let mut merged = match (self.is_halted, other.is_halted) {
+            (false, false) => self.intersect(other),
+            // A worker that saw every item end knows more than one that halted.
+            (false, true) if self.open == 0 => self,
+            (true, false) if other.open == 0 => other,
+            _ => {
+                let known: HashSet<_> = other.failures.iter().map(|it| it.key.clone()).collect();
+                let mut failures = self.failures;
+                failures.retain(|failure| !known.contains(&failure.key));
+                failures.extend(other.failures);
+                let done = self.done.max(other.done).max(ran_here);
+                // Every item that failed for one worker may have succeeded for the other.
+                if done == self.total {
+                    failures.clear();
+                }
+                Self { total: self.total, done, failures, is_halted: true, ..Self::default() }
+            }
+        };
+        merged.ran_here = ran_here;
+        merged.failures = merged.failures.iter().map(|it| latest[&it.key].clone()).collect();
+        merged
+    }
+
+    /// Keeps an item as failed or open only if neither worker saw it done. One worker may succeed
+    /// with an item after the other has given up on it or returned.
+    fn intersect(mut self, other: Self) -> Self {
+        let failed_there: HashSet<_> = other.failures.iter().map(|it| &it.item).collect();
+        let open_there: HashSet<_> = other.open_items.iter().collect();
+        let open_here: HashSet<_> = self.open_items.iter().collect();
+
+        self.failures.retain(|it| failed_there.contains(&it.item) || open_there.contains(&it.item));
+        let failed_since = other.failures.iter().filter(|it| open_here.contains(&it.item));
+        self.failures.extend(failed_since.cloned());
+        self.open_items.retain(|item| open_there.contains(item));
+        self.open = self.open_items.len();
+        self.done = self.total - self.failures.len() - self.open;
+        self
+    }
+}
+
+/// An item whose last attempt was unsuccessful.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Failure {
+    /// The item, as it appeared in the list. A long item is truncated if the list isn't available.
+    pub item: String,
+    /// The item's key, for use with [`Store::once`](crate::Store::once).
+    pub key: String,
+    /// The number of unsuccessful attempts, including those in earlier calls. This is 0 if the item
+    /// couldn't be tried, for example because its record is unreadable.
+    pub attempts: u32,
+    /// How the last attempt ended, such as `exit 3`, or `expired` after a crash.
+    pub reason: String,
+    /// The last line of that attempt's [stored output](crate::Store::output), if it has any. Only
+    /// [`Each::inspect`](super::Each::inspect) reads it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_line: Option<String>,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { item, attempts, reason, .. } = self;
+        // Don't use `Debug`, which would also escape backslashes and many scripts' accents.
+        let item = printable(&shorten(item));
+        let reason = printable(reason);
+        match attempts {
+            0 => write!(f, "\"{item}\": {reason}"),
+            1 => write!(f, "\"{item}\" after 1 attempt: {reason}"),
+            _ => write!(f, "\"{item}\" after {attempts} attempts: {reason}"),
+        }
+    }
+}
+
+/// Shortens an item for display in messages and tables.
+///
+/// An item longer than 150 characters is cut to its first 80, followed by `…`. Otherwise an item
+/// that contains a hundred file names would fill the screen.
+#[doc(hidden)]
+pub fn shorten(item: &str) -> String {
+    if item.chars().count() <= 150 {
+        return item.to_owned();
+    }
+    item.chars().take(80).chain(['…']).collect()
+}
+
+/// Returns the [`Failure::reason`] for the key whose record is `info`.
+pub(super) fn last_reason(info: &LockInfo) -> String {
+    info.last_failure().map_or_else(|| "failed".to_owned(), describe)
+}
+
+/// Describes how an unsuccessful attempt ended, such as `exit 3` or `expired`.
+pub(super) fn describe(attempt: &PastHolder) -> String {
+    match (&attempt.ended, &attempt.reason) {
+        (EndReason::Failed, Some(reason)) => reason.clone(),
+        (ended, Some(reason)) => format!("{ended}: {reason}"),
+        (ended, None) => ended.to_string(),
+    }
+}

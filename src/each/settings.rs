@@ -1,0 +1,63 @@
+//! [`Settings`]: the configuration of an [`Each`](super::Each), shared by all parts of a worker.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::lease::options::LockOptions;
+use crate::once::Once;
+use crate::store::Store;
+use proto::types::time::BootTime;
+
+use crate::each::report::Progress;
+
+/// The maximum number of reads in flight when a worker reads many records.
+pub(super) const CONCURRENT_READS: usize = 64;
+
+#[derive(Clone)]
+pub(super) struct Settings {
+    pub(super) store: Store,
+    pub(super) prefix: String,
+    pub(super) options: LockOptions,
+    pub(super) waits: bool,
+    pub(super) max_attempts: Option<u32>,
+    pub(super) max_failures: Option<u32>,
+    pub(super) retry_after: Option<Duration>,
+    pub(super) retention: Option<Duration>,
+    pub(super) record_timeout: Option<Duration>,
+    pub(super) observer: Option<Arc<dyn Fn(Progress) + Send + Sync>>,
+}
+
+impl Settings {
+    pub(super) fn new(store: Store, prefix: String) -> Self {
+        Self {
+            store,
+            prefix,
+            options: LockOptions::default(),
+            waits: true,
+            max_attempts: None,
+            max_failures: None,
+            retry_after: None,
+            retention: None,
+            record_timeout: None,
+            observer: None,
+        }
+    }
+
+    /// Returns a `Once` for `key`, without an attempt limit or retry delay.
+    pub(super) fn once(&self, key: &str) -> Once {
+        // Trust the key: an item may well be a file called `None`, and the prefix is already
+        // checked.
+        let mut once = self.store.once(key).options(self.options.clone()).trust_key(true);
+        if let Some(time) = self.retention {
+            once = once.retention(time);
+        }
+        if let Some(time) = self.record_timeout {
+            once = once.record_timeout(time);
+        }
+        once
+    }
+
+    pub(super) fn now(&self) -> BootTime {
+        self.store.clock().now().boot
+    }
+}

@@ -1,0 +1,212 @@
+//! The methods that lead from the core to the primitives built on it, such as [`Store::election`].
+//!
+//! They aren't next to their types, so that the core doesn't import those primitives.
+
+use std::sync::Arc;
+
+use futures::future::{BoxFuture, FutureExt};
+use proto::types::error::{Error, ErrorKind, Result};
+
+use crate::admin::forget::{Forget, Forgotten};
+use crate::admin::listing::Listing;
+use crate::driver::client::Client;
+use crate::each::{Each, NEW_PREFIX_HINT, Part};
+use crate::election::Election;
+use crate::history::{self, History};
+use crate::once::Once;
+use crate::output::Output;
+#[cfg(feature = "schedule")]
+use crate::status::{self, StatusQuery};
+use crate::store::Store;
+
+impl Store {
+    /// Returns a handle for the leader election called `name`.
+    ///
+    /// The election is the lock with the same name, and that lock's holder is the leader. The name
+    /// is validated on first use.
+    pub fn election(&self, name: impl Into<String>) -> Election {
+        Election::new(self.clone(), name.into())
+    }
+
+    /// Returns a handle for sharing a list of items among any number of workers.
+    ///
+    /// Each item runs [once](Self::once), under its own key below `prefix`. The prefix is validated
+    /// on first use.
+    pub fn each(&self, prefix: impl Into<String>) -> Each {
+        Each::new(self.clone(), prefix.into())
+    }
+
+    /// Creates a query for the status of jobs.
+    ///
+    /// The query covers all jobs that run [once per period](Self::once_per), or just the jobs that
+    /// you name. It also detects a job that isn't being started at all. Such a job has no errors of
+    /// its own to alert you.
+    ///
+    /// Requires the `schedule` feature.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// let overview = store.status().of(["nightly"]).read().await?;
+    /// for job in overview.jobs.iter().filter(|job| !job.is_ok) {
+    ///     println!("{} is {}", job.name, job.health);
+    /// }
+    /// assert!(!overview.is_ok, "it has never started");
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[cfg(feature = "schedule")]
+    pub fn status(&self) -> StatusQuery {
+        StatusQuery::new(self.clone())
+    }
+
+    /// Removes a scheduled job from [`status`](Self::status) until it runs again. Its results and
+    /// history are kept.
+    ///
+    /// Requires the `schedule` feature.
+    ///
+    /// # Errors
+    /// [`NotHeld`](crate::ErrorKind::NotHeld) if no such job is listed, or a storage error.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the job may or may not have been retired.
+    #[cfg(feature = "schedule")]
+    pub async fn retire(&self, name: &str) -> Result<()> {
+        status::retire(self, name).await
+    }
+
+    /// Returns a handle for the stored output of the lock or key `name`.
+    ///
+    /// The output is text that explains why an attempt failed, such as an error message.
+    /// `leaselock show` prints it below the last failure, on any host.
+    ///
+    /// Nothing is stored unless you ask for it, because anyone who can read the store can read the
+    /// text.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn report() -> std::io::Result<()> { Err(std::io::Error::other("the disk is full")) }
+    /// let (once, output) = (store.once("report"), store.output("report"));
+    /// let work = async |guard: &leaselock::LockGuard| {
+    ///     let result = report().await;
+    ///     if let Err(error) = &result {
+    ///         output.keep(guard.token(), error.to_string()).await.ok();
+    ///     }
+    ///     result
+    /// };
+    /// assert!(once.run(work).await.is_err());
+    ///
+    /// let token = once.inspect().await?.last_failure().expect("it has failed").token;
+    /// assert_eq!(output.read(token).await?.as_deref(), Some("the disk is full"));
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(hidden)]
+    pub fn output(&self, name: impl Into<String>) -> Output {
+        Output::new(self.clone(), name.into())
+    }
+}
+
+impl Once {
+    /// Erases the key's result, so that **the next caller runs the work again**, and returns what
+    /// was erased.
+    ///
+    /// If the key has failed, this resets its count of [attempts](Self::max_attempts). For
+    /// scheduled work, it also erases the current period and the count of missed periods. A
+    /// `forgotten` or `reset` entry is added to the history, with the operator and the reason.
+    ///
+    /// The token counter and any plain lock holder are unaffected. So is a run in progress: use
+    /// [`break_lease`](Self::break_lease) to stop one.
+    ///
+    /// # Errors
+    /// - [`NotHeld`](ErrorKind::NotHeld): the record still shows a run, even a crashed one. Or
+    ///   there is nothing to erase: no result, failed attempts or period.
+    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): the result or last failure belongs to a
+    ///   different run from the one you specified, or from the one that this call first read.
+    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the record is corrupt. A forced break
+    ///   replaces it.
+    /// - [`InvalidName`](ErrorKind::InvalidName): the key is a [batch](Store::each)'s own record.
+    ///
+    /// # Cancel safety
+    /// Dropping the future doesn't stop a write that has already started.
+    ///
+    /// # Examples
+    /// ```
+    /// use leaselock::once::{Forget, Outcome};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// let once = store.once("reports/2026-11");
+    /// # let _ = once.run(async |_guard| Ok::<_, leaselock::Error>(1)).await?;
+    /// let erased = once.forget(Forget::force().reason("the input was wrong")).await?;
+    /// assert!(erased.done.is_some());
+    ///
+    /// let again = once.run(async |_guard| Ok::<_, leaselock::Error>(2)).await?;
+    /// assert!(matches!(again, Outcome::Ran(2)));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn forget(&self, order: Forget) -> Result<Forgotten> {
+        self.boxed_forget(order).await
+    }
+
+    fn boxed_forget(&self, order: Forget) -> BoxFuture<'_, Result<Forgotten>> {
+        self.forget_unless_batch(order).boxed()
+    }
+
+    async fn forget_unless_batch(&self, order: Forget) -> Result<Forgotten> {
+        let key = self.key();
+        // The caller would expect the batch's items to run again, but they wouldn't.
+        if let Some((prefix, Part::Batch)) = Part::of(key) {
+            let message = format!("{key:?} cannot be forgotten: the batch {prefix:?} needs it");
+            return Err(Error::new(ErrorKind::InvalidName, message).with_hint(NEW_PREFIX_HINT));
+        }
+
+        match self.forget_any(order).await {
+            Err(error) if error.kind() == ErrorKind::NotHeld && error.hint().is_none() => {
+                let Ok(Some(_)) = store_for_reading(self.client()).each(key).plan().await else {
+                    return Err(error);
+                };
+                let message = format!("{key:?} is a batch, which cannot be forgotten as a whole");
+                Err(Error::new(ErrorKind::NotHeld, message).with_hint(NEW_PREFIX_HINT))
+            }
+            outcome => outcome,
+        }
+    }
+}
+
+impl Listing {
+    /// Reads each listed record and merges their histories, to show what ran and what failed in the
+    /// time range set by [`since`](Self::since).
+    ///
+    /// The whole result is collected in memory. All successes of a [batch](Store::each) are
+    /// combined into one entry.
+    ///
+    /// A record keeps 16 past holds, including its last failure and its last success.
+    /// [`History::incomplete`] lists the records whose history doesn't cover the whole range. A
+    /// [pruned](crate::Store::prune) record has lost its history, and isn't listed there.
+    ///
+    /// # Errors
+    /// Returns the first error from [`records`](Self::records).
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn history(self) -> Result<History> {
+        self.boxed_history().await
+    }
+
+    fn boxed_history(self) -> BoxFuture<'static, Result<History>> {
+        let since = self.start_time();
+        history::collect(store_for_reading(self.client()), self.records(), since).boxed()
+    }
+}
+
+/// Wraps `client` in a `Store` for a primitive that only reads, and so doesn't need the caller's
+/// unrecorded `once` successes.
+fn store_for_reading(client: Arc<Client>) -> Store {
+    Store { client, unrecorded: Arc::default() }
+}

@@ -1,0 +1,239 @@
+//! [`Run`]: the lease under which work runs, and the ways to end it.
+
+use std::error::Error as _;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, FutureExt};
+use proto::inspect::result_missing;
+use proto::lease::ReleaseOutcome;
+use proto::protocol::once::Completion;
+use proto::record::{Payload, StoredResult, cut_to_fit};
+use proto::types::error::{Error, ErrorKind, Result};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::driver::LockTarget;
+use crate::lease::events::End;
+use crate::lease::guard::LockGuard;
+use crate::lease::options::LockOptions;
+use crate::once::seen::ReadAhead;
+use crate::once::success::{Recording, UnrecordedSuccesses};
+use crate::runtime::clock::WallTime;
+use crate::runtime::log_queue;
+
+/// The configuration of a [`Once`](crate::once::Once). A run keeps a copy for recording its result.
+#[derive(Clone)]
+pub(super) struct RunSettings {
+    pub(super) target: LockTarget,
+    pub(super) options: LockOptions,
+    /// Already validated and rounded.
+    pub(super) retention: Option<Duration>,
+    /// The digest of the caller's fingerprint.
+    pub(super) fingerprint: Option<String>,
+    /// For scheduled work, the start of the record's period during this run.
+    pub(super) period: Option<WallTime>,
+    /// For scheduled work, the schedule in the form stored in records.
+    pub(super) schedule: Option<String>,
+    pub(super) record_timeout: Duration,
+    pub(super) unrecorded: Arc<UnrecordedSuccesses>,
+}
+
+/// A run in progress, for work that isn't a closure.
+///
+/// End the run with [`finish`](Self::finish) or [`fail`](Self::fail). Dropping it releases the
+/// lease in the background without storing a result. The history then shows `interrupted`, and the
+/// next caller runs the work.
+#[must_use = "the lease is released when the run is dropped"]
+pub struct Run {
+    guard: LockGuard,
+    settings: Box<RunSettings>,
+    read_ahead: Option<Box<ReadAhead>>,
+}
+
+impl fmt::Debug for Run {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Run").field("guard", &self.guard).finish_non_exhaustive()
+    }
+}
+
+impl Run {
+    pub(super) fn new(guard: LockGuard, settings: RunSettings) -> Self {
+        // The work counts as unfinished until the run is ended explicitly.
+        guard.state.on_work_begun();
+        Self { guard, settings: Box::new(settings), read_ahead: None }
+    }
+
+    pub(super) fn set_read_ahead(&mut self, read: ReadAhead) {
+        self.read_ahead = Some(Box::new(read));
+    }
+
+    /// Returns the guard for the run's lease, which provides the fencing token.
+    pub fn guard(&self) -> &LockGuard {
+        &self.guard
+    }
+
+    /// Returns this attempt's number, starting from 1. See [`LockGuard::attempt`].
+    ///
+    /// To find out how the previous attempt ended, call [`previous`](LockGuard::previous) on the
+    /// guard.
+    pub fn attempt(&self) -> u32 {
+        self.guard.attempt()
+    }
+
+    /// Records the result and releases the lease, in a single write.
+    ///
+    /// The guard is invalidated immediately. The write doesn't need a lease, so it's made even if
+    /// the lease was lost, unless another run has succeeded. If the store fails or someone else now
+    /// holds the key, the library retries until the
+    /// [`record_timeout`](crate::once::Once::record_timeout).
+    ///
+    /// # Errors
+    /// - [`ResultMissing`](crate::ErrorKind::ResultMissing): **the success was recorded**, but the
+    ///   result wasn't stored because it doesn't meet the requirements in
+    ///   [`Once::run`](crate::once::Once::run).
+    /// - Any error that [`Once::run`](crate::once::Once::run) can return once the work has started.
+    ///
+    /// # Cancel safety
+    /// Dropping the future doesn't stop the write.
+    pub async fn finish<T: Serialize + DeserializeOwned + PartialEq>(
+        self,
+        result: &T,
+    ) -> Result<()> {
+        self.boxed_record_payload(Payload::result_of(result)).await.outcome
+    }
+
+    fn boxed_record_payload(self, result: Result<Payload>) -> BoxFuture<'static, Recording> {
+        self.record_payload(result).boxed()
+    }
+
+    async fn record_payload(self, result: Result<Payload>) -> Recording {
+        // Only this caller gets the serializer's message.
+        let cause = result.as_ref().err().and_then(Error::source).map(ToString::to_string);
+        let completion = self.completion(result);
+        let Self { guard, settings, read_ahead } = self;
+        if let Some(read) = read_ahead {
+            read.start();
+        }
+        let missing = match &completion.result {
+            StoredResult::Missing(why) => Some(result_missing(&settings.target.name, why)),
+            StoredResult::Value(_) => None,
+        };
+
+        let RunSettings { target, period, options, record_timeout, unrecorded, .. } = *settings;
+        let client = Arc::clone(&target.client);
+        let is_scheduled = period.is_some();
+        let lease = Arc::clone(&guard.state);
+        let recording =
+            unrecorded.record(target, guard, completion, period, options, record_timeout);
+        let recording = recording
+            .inspect(move |recording| lease.report_end(End::of_release(recording.loss.as_ref())));
+        // Record in one of the library's tasks, which continues if the caller drops this future.
+        let Recording { mut outcome, loss } = match client.call(recording.map(Ok)).await {
+            Ok(recording) => recording,
+            Err(error) => Recording { outcome: Err(error), loss: None },
+        };
+        log_queue::flush();
+
+        // `ResultMissing` implies that the success was recorded, so it must not mask another error.
+        if outcome.is_ok()
+            && let Some(missing) = missing
+        {
+            // A scheduled job's result is rarely needed, and cron would email a warning every
+            // night.
+            if is_scheduled {
+                tracing::info!(error = %missing, "a result was not stored");
+            } else {
+                tracing::warn!(error = %missing, "a result was not stored");
+            }
+            outcome = Err(match cause {
+                Some(cause) => missing.caused_by(cause),
+                None => missing,
+            });
+        }
+        Recording { outcome, loss }
+    }
+
+    /// Ends the run as failed, so that the next caller runs the work.
+    ///
+    /// The history shows `failed` along with `reason`, such as `exit 3`. The reason is truncated to
+    /// 1,024 bytes, and is visible to everyone who can read the store.
+    ///
+    /// # Errors
+    /// Same as [`abandon`](Self::abandon).
+    ///
+    /// # Cancel safety
+    /// Dropping the future doesn't stop the release.
+    pub async fn fail(self, reason: impl Into<String>) -> Result<ReleaseOutcome> {
+        self.guard.mark_failed(reason);
+        self.guard.release().await
+    }
+
+    /// Releases the lease without recording a result or a failure.
+    ///
+    /// The history shows `released`, and the next caller runs the work.
+    ///
+    /// # Errors
+    /// Same as [`LockGuard::release`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future doesn't stop the release.
+    pub async fn abandon(self) -> Result<ReleaseOutcome> {
+        self.guard.state.on_work_returned();
+        self.guard.release().await
+    }
+
+    /// Builds the [`Completion`] to record for a success.
+    ///
+    /// If the result can't be stored, the reason is recorded in its place. Failing instead would
+    /// make the next caller repeat finished work.
+    fn completion(&self, result: Result<Payload>) -> Completion {
+        let result = match result {
+            Ok(value) => StoredResult::Value(value),
+            // Leave out the cause: the serializer's message may contain secrets.
+            Err(error) => StoredResult::Missing(cut_to_fit(error.message().to_owned())),
+        };
+        Completion {
+            result,
+            fingerprint: self.settings.fingerprint.clone(),
+            retention: self.settings.retention,
+            schedule: self.settings.schedule.clone(),
+        }
+    }
+}
+
+/// Methods for the CLI and the language bindings.
+#[doc(hidden)]
+impl Run {
+    /// [Finishes](Self::finish) the run with serialized JSON, for programs that encode results
+    /// themselves or need to report a lost lease.
+    ///
+    /// `result` is one of:
+    /// - `Ok` with the JSON, which later callers receive unchanged except for whitespace. A string
+    ///   that isn't JSON, or is too large, counts as a missing result.
+    /// - `Err` with the reason why there is no result to store, for example that your encoder
+    ///   failed. Later callers receive this reason, truncated to 1,024 bytes.
+    ///
+    /// # Cancel safety
+    /// Dropping the future doesn't stop the write.
+    pub async fn record(self, result: Result<&str, String>) -> Recording {
+        let json = result.map_err(|reason| Error::new(ErrorKind::InvalidOptions, reason));
+        let payload = json.and_then(Payload::result_from_json);
+        self.boxed_record_payload(payload).await
+    }
+
+    /// Releases the lease before the work has started, for example because the call was cancelled.
+    ///
+    /// The next run behaves as if this one had never existed: it gets the same
+    /// [`attempt`](Self::attempt) and the same [`previous`](LockGuard::previous).
+    ///
+    /// # Errors
+    /// Same as [`LockGuard::release`].
+    ///
+    /// # Cancel safety
+    /// The release starts with this call, and dropping the future doesn't stop it.
+    pub fn release_unused(self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
+        self.guard.abandon()
+    }
+}

@@ -1,0 +1,253 @@
+//! Stores the output of a failed attempt. See [`Store::output`](crate::Store::output).
+//!
+//! The text is stored as the payload of a separate lock, `NAME/=output`. It can't go in the job's
+//! own record, because a holder that has lost its lease never writes there, and because that
+//! record's payload belongs to the user. The attempt's fencing token is stored with the text, to
+//! link it to an entry in the job's history.
+
+use std::fmt;
+use std::pin::pin;
+use std::time::Duration;
+
+use crate::inspect::LockInfo;
+use crate::lock::Lock;
+use crate::once::Run;
+use crate::store::Store;
+use futures::future::{BoxFuture, Either, select};
+use proto::lease::ReleaseOutcome;
+use proto::record::Payload;
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::text::is_control;
+use proto::types::token::FencingToken;
+use serde::{Deserialize, Serialize};
+
+use crate::lock::readable::inspect_readable;
+
+/// Appended to a job's name to form the name of its output record.
+pub(crate) const SUFFIX: &str = "/=output";
+
+/// The stored output of one job. Create one with [`Store::output`](crate::Store::output).
+#[derive(Clone)]
+#[must_use = "`keep` and `read` do the work"]
+pub struct Output {
+    store: Store,
+    name: String,
+}
+
+impl fmt::Debug for Output {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Output").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// The payload of the output record.
+#[derive(Serialize, Deserialize)]
+struct StoredOutput {
+    token: FencingToken,
+    text: String,
+}
+
+impl Output {
+    /// The maximum size of the stored text: 4 KiB. Only the end of a longer text is kept.
+    pub const MAX_BYTES: usize = 4096;
+    /// The timeout for storing or erasing a text, including retries: 10 s. Each change takes three
+    /// writes, and Google Cloud Storage allows one write per second.
+    pub const TIME_LIMIT: Duration = Duration::from_secs(10);
+
+    pub(crate) fn new(store: Store, name: String) -> Self {
+        Self { store, name }
+    }
+
+    /// Stores the end of `text` for the attempt with this `token`, replacing any earlier attempt's
+    /// text.
+    ///
+    /// This doesn't need the job's lease, so it also works after the lease is released or lost. It
+    /// costs one read and three writes. Nothing is stored if `text` is blank, or if a later attempt
+    /// has already stored its text.
+    ///
+    /// # Errors
+    /// Just log these errors, so that they don't hide the failure that you want to explain.
+    /// - [`InvalidName`](ErrorKind::InvalidName): the name is too long to append `/=output`, or
+    ///   ends in `.lock`.
+    /// - [`Unavailable`](ErrorKind::Unavailable) after the [timeout](Self::TIME_LIMIT), or another
+    ///   storage error.
+    ///
+    /// # Cancel safety
+    /// Cancel safe. The text may or may not be stored.
+    pub async fn keep(&self, token: FencingToken, text: impl AsRef<str>) -> Result<()> {
+        let text = readable_end(text.as_ref());
+        if text.is_empty() {
+            return Ok(());
+        }
+        self.replace(Payload::from_serialize(&StoredOutput { token, text })?, token).await
+    }
+
+    /// [Abandons](Run::abandon) a run of this job, and then [stores](Self::keep) `text` for it. A
+    /// failure to store the text is only logged.
+    ///
+    /// # Errors
+    /// The same as [`Run::abandon`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future doesn't stop the release, but may lose the text.
+    pub async fn abandon_and_keep(&self, run: Run, text: &str) -> Result<ReleaseOutcome> {
+        let token = run.guard().token();
+        let released = run.abandon().await;
+        if let Err(error) = self.keep(token, text).await {
+            tracing::warn!(key = self.name, %error, "the output of a failed attempt was not kept");
+        }
+        released
+    }
+
+    /// Reads the text of the attempt with this `token`, such as the [last
+    /// failure](LockInfo::last_failure).
+    ///
+    /// Returns `None` if that attempt stored no text, or if a later attempt has replaced it. Costs
+    /// one read.
+    ///
+    /// The text is safe to print, no matter who stored it. It's at most
+    /// [`MAX_BYTES`](Self::MAX_BYTES) long, and contains no control characters except newlines and
+    /// tabs.
+    ///
+    /// # Errors
+    /// [`UnreadableRecord`](ErrorKind::UnreadableRecord), or a storage error.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn read(&self, token: FencingToken) -> Result<Option<String>> {
+        let stored = self.load().await?.filter(|stored| stored.token == token);
+        Ok(stored.map(|stored| readable_end(&stored.text)))
+    }
+
+    /// Erases the stored text, for example because it contains a secret.
+    ///
+    /// Returns whether there was any text. If there wasn't, nothing is written.
+    ///
+    /// # Errors
+    /// The same as [`read`](Self::read), plus [`Unavailable`](ErrorKind::Unavailable) after the
+    /// [timeout](Self::TIME_LIMIT).
+    ///
+    /// # Cancel safety
+    /// Cancel safe. The text may or may not be erased.
+    pub async fn erase(&self) -> Result<bool> {
+        let Some(stored) = self.load().await? else { return Ok(false) };
+        self.replace(Payload::from_json_str("{}")?, stored.token).await?;
+        Ok(true)
+    }
+
+    fn lock(&self) -> Lock {
+        // - The TTL is short so that we can take over from a dead writer within `TIME_LIMIT`.
+        // - There's no queue, so waiters need no more permissions than the job does.
+        // - There are no hand-offs, because after one we might not have seen the latest payload.
+        let mut options = crate::lease::options::LockOptions::new();
+        options.is_internal = true;
+        let lock = self.store.lock(format!("{}{SUFFIX}", self.name)).options(options);
+        lock.ttl(Self::TIME_LIMIT / 2).queue(false).local_handoff(false)
+    }
+
+    async fn load(&self) -> Result<Option<StoredOutput>> {
+        match inspect_readable(&self.lock()).await {
+            Ok(info) => Ok(stored_output(&info)),
+            // No text can have been stored under an invalid name.
+            Err(error) if error.kind() == ErrorKind::InvalidName => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Sets the payload, unless the record has text from an attempt later than `token`.
+    fn replace(&self, payload: Payload, token: FencingToken) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let write = async {
+                let guard = self.lock().acquire().await?;
+                let seen = self.store.last_seen(guard.name()).unwrap_or_default();
+                if stored_output(&seen).is_none_or(|stored| stored.token <= token) {
+                    guard.set_payload(payload).await?;
+                }
+                // Ignore a failed release: the lease will expire, and the text stays readable
+                // meanwhile.
+                let _ = guard.release().await;
+                Ok(())
+            };
+
+            match select(pin!(write), pin!(self.store.sleep(Self::TIME_LIMIT))).await {
+                Either::Left((written, _)) => written,
+                Either::Right((slept, _)) => {
+                    slept?;
+                    let (name, limit) = (&self.name, Self::TIME_LIMIT);
+                    let message =
+                        format!("the output of {name:?} was not written within {limit:?}");
+                    Err(Error::new(ErrorKind::Unavailable, message))
+                }
+            }
+        })
+    }
+}
+
+fn stored_output(info: &LockInfo) -> Option<StoredOutput> {
+    info.payload.as_ref()?.deserialize().ok()
+}
+
+/// Returns the end of `text`, stripped of anything that could control a terminal.
+fn readable_end(text: &str) -> String {
+    let mut readable = String::new();
+    let mut rest = last_bytes(text.trim_end()).chars().peekable();
+    while let Some(character) = rest.next() {
+        match character {
+            // Colour codes are common in logs, so drop the whole control sequence (ECMA-48, 5.4).
+            '\u{1b}' if rest.peek() == Some(&'[') => {
+                rest.next_if_eq(&'[');
+                while rest.next_if(|it| (' '..='?').contains(it)).is_some() {}
+                rest.next_if(|it| ('@'..='~').contains(it));
+            }
+            // Convert both a lone CR (from a progress bar) and CRLF (from Windows) to a newline.
+            '\r' => {
+                rest.next_if_eq(&'\n');
+                readable.push('\n');
+            }
+            '\n' | '\t' => readable.push(character),
+            _ if is_control(character) => {
+                readable.push(char::REPLACEMENT_CHARACTER);
+            }
+            _ => readable.push(character),
+        }
+    }
+    // Truncate again, because a replacement character can be longer than the one it replaced.
+    last_bytes(readable.trim_end()).to_owned()
+}
+
+/// Returns the longest suffix of `text` that fits in `MAX_BYTES` without splitting a character.
+fn last_bytes(text: &str) -> &str {
+    let mut start = text.len().saturating_sub(Output::MAX_BYTES);
+    while !text.is_char_boundary(start) {
+        start += 1;
+    }
+    &text[start..]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_cannot_control_a_terminal() {
+        for (text, readable) in [
+            ("\u{1b}[1;31merror\u{1b}[0m:\tfull\n\n", "error:\tfull"),
+            ("10%\r20%\r\ndone", "10%\n20%\ndone"),
+            ("\u{1b}]0;title\u{7}", "\u{fffd}]0;title\u{fffd}"),
+            ("a\u{9b}2J\u{8}\u{7f}\0", "a\u{fffd}2J\u{fffd}\u{fffd}\u{fffd}"),
+            ("a\u{202e}b\u{2066}c", "a\u{fffd}b\u{fffd}c"),
+            ("\u{1b}[\u{1b}[0m\u{1b}", "\u{fffd}"),
+        ] {
+            assert_eq!(readable_end(text), readable, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn long_text_keeps_its_end_in_whole_characters() {
+        for filler in ["a", "€", "\0"] {
+            let readable = readable_end(&format!("{}the end", filler.repeat(10_000)));
+            assert!(readable.ends_with("the end"));
+            assert!((4094..=4096).contains(&readable.len()), "{}", readable.len());
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! Reads the *markers*, which say that a key is a scheduled job.
+
+use crate::once::JOBS_FOLDER;
+use crate::store::Store;
+use proto::types::error::{ErrorKind, Result};
+
+use crate::lock::readable::inspect_readable;
+
+pub(super) fn marker_of(name: &str) -> String {
+    format!("{JOBS_FOLDER}{name}")
+}
+
+/// Whether `name` is a scheduled job that hasn't been retired.
+pub(super) async fn is_marked(store: &Store, name: &str) -> Result<bool> {
+    match inspect_readable(&store.lock(marker_of(name))).await {
+        Ok(marker) => Ok(marker.done.is_some()),
+        // The name is too long to have a marker.
+        Err(error) if error.kind() == ErrorKind::InvalidName => Ok(false),
+        Err(error) => Err(error),
+    }
+}
