@@ -33,6 +33,7 @@ tokio = {{ version = "1", features = ["macros", "rt"] }}
 [profile.release.package]
 "*".opt-level = 0
 leaselock.opt-level = 3
+leaselock-io.opt-level = 3
 leaselock-proto.opt-level = 3
 serde_json.opt-level = 3
 tokio.opt-level = 3

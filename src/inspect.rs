@@ -13,8 +13,8 @@ pub use proto::record::{EndReason, Kind, Mode, PastHolder};
 pub use proto::types::holder::Owner;
 use serde::Serialize;
 
-use crate::platform;
 use crate::storage::ListedRecord;
+use leaselock_io::platform;
 
 /// An item in a [listing of names](crate::Listing::names), obtained without reading the record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

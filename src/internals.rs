@@ -9,14 +9,14 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use proto::types::error::Result;
 
-use crate::runtime::variables::Variables;
-pub use crate::storage::backend::delete::ConditionalDelete;
-#[cfg(feature = "__http")]
-pub use crate::storage::cloud::http::connector::date_of;
 #[cfg(feature = "__http")]
 pub use crate::storage::internals::response_watch::ResponseWatch;
 pub use crate::storage::internals::simulated_connector::SimulatedConnector;
 use crate::storage::open;
+pub use leaselock_io::backend::delete::ConditionalDelete;
+#[cfg(feature = "__http")]
+pub use leaselock_io::cloud::http::connector::date_of;
+use leaselock_io::runtime::variables::Variables;
 
 /// Returns the client that the library would build from `url` and this process's environment, along
 /// with the URL's prefix.

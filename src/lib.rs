@@ -149,22 +149,12 @@
 //! first cloud store then installs ring for the whole process, unless a provider is already
 //! installed. If you also build your own client, read [`Store::from_object_store`] first.
 
-// Some code is used only by the directory store, which Windows doesn't have.
-#![cfg_attr(windows, allow(dead_code, reason = "the build for Unix finds code that nothing uses"))]
-
-#[cfg(not(any(unix, windows)))]
-compile_error!("leaselock needs Unix or Windows, for a clock that counts suspend");
-
-#[cfg(all(
-    any(feature = "aws-base", feature = "azure-base", feature = "gcp-base"),
-    not(any(feature = "aws", feature = "azure", feature = "gcp", feature = "ring"))
-))]
-compile_error!(
-    "leaselock: the features `aws-base`, `azure-base` and `gcp-base` also need the feature `ring`"
-);
-
 mod admin;
 mod blocking;
+pub mod clock;
+pub mod conditional_store;
+#[cfg(feature = "__http")]
+pub mod credentials;
 mod driver;
 pub mod each;
 pub mod election;
@@ -180,9 +170,7 @@ mod lock;
 pub mod once;
 #[doc(hidden)]
 pub mod output;
-mod platform;
 pub mod quorum;
-mod runtime;
 #[cfg(feature = "schedule")]
 pub mod schedule;
 #[cfg(feature = "schedule")]
@@ -203,6 +191,12 @@ pub use lease::guard::LockGuard;
 pub use lease::holding::{HeldLock, Holding};
 pub use lease::options::LockOptions;
 pub use lease::state::{LeasePhase, LeaseStatus, LeaseWatch};
+#[cfg(any(feature = "__http", feature = "schedule"))]
+#[doc(hidden)]
+pub use leaselock_io::config::duration;
+#[doc(hidden)]
+pub use leaselock_io::config::{credential_program, redact, text_file};
+pub use leaselock_io::runtime::tasks::TaskRuntime;
 pub use lock::Lock;
 pub use lock::detached::DetachedLease;
 pub use lock::lock_all::{MultiLock, MultiLockGuard};
@@ -217,17 +211,7 @@ pub use proto::types::holder::HolderId;
 #[doc(hidden)]
 pub use proto::types::text;
 pub use proto::types::token::FencingToken;
-pub use runtime::clock;
-pub use runtime::tasks::TaskRuntime;
-pub use storage::backend::conditional_store;
 pub use storage::check::diagnosis;
-#[cfg(feature = "__http")]
-pub use storage::config::credentials;
-#[cfg(any(feature = "__http", feature = "schedule"))]
-#[doc(hidden)]
-pub use storage::config::duration;
-#[doc(hidden)]
-pub use storage::config::{credential_program, redact, text_file};
 pub use storage::key::escape::escape;
 #[doc(hidden)]
 pub use storage::open::local_store;

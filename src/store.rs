@@ -34,17 +34,17 @@ use crate::lock::rwlock::RwLock;
 use crate::lock::semaphore::Semaphore;
 use crate::once::{Once, UnrecordedSuccesses};
 use crate::quorum::Quorum;
-use crate::runtime::clock::{Clock, timeout};
-use crate::runtime::tasks::TaskRuntime;
-use crate::runtime::variables::Variables;
 use crate::storage::Purpose;
 use crate::storage::RecordStore;
 use crate::storage::check::diagnosis::Diagnosis;
-#[cfg(feature = "__http")]
-use crate::storage::config::credentials::{Callback, CallbackError, Credentials, RefreshReason};
-use crate::storage::config::redact;
 use crate::storage::key;
 use crate::storage::open::{self, OpenOptions};
+#[cfg(feature = "__http")]
+use leaselock_io::config::credentials::{Callback, CallbackError, Credentials, RefreshReason};
+use leaselock_io::config::redact;
+use leaselock_io::runtime::clock::{Clock, timeout};
+use leaselock_io::runtime::tasks::{TaskRuntime, Tasks};
+use leaselock_io::runtime::variables::Variables;
 
 /// Opens the store at `url`.
 ///
@@ -852,7 +852,7 @@ impl StoreBuilder {
     #[doc(hidden)]
     pub fn conditional_delete(
         mut self,
-        delete: Arc<dyn crate::storage::backend::delete::ConditionalDelete>,
+        delete: Arc<dyn leaselock_io::backend::delete::ConditionalDelete>,
     ) -> Self {
         self.options.conditional_delete = Some(delete);
         self
@@ -972,7 +972,7 @@ impl StoreBuilder {
     }
 
     async fn build(mut self) -> Result<Store> {
-        let tasks = self.runtime.start()?;
+        let tasks = Tasks::start(self.runtime)?;
         let variables = self.variables();
         self.options.variables = variables.clone();
 

@@ -96,7 +96,7 @@ windows() {
         local built=target/windows/x86_64-pc-windows-gnu/debug
         local options=(
             -q --locked '-Zbuild-std=std,panic_unwind' --target x86_64-pc-windows-gnu --target-dir target/windows
-            -p leaselock -p leaselock-cli -p leaselock-proto
+            -p leaselock -p leaselock-cli -p leaselock-io -p leaselock-proto
         )
         cargo build "${options[@]}" -p leaselock-python --lib --bins --test it
         start_wine

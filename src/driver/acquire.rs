@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use crate::driver::outcome::AcquireOutcome;
 use crate::driver::record::RecordHandle;
-use crate::runtime::tasks::Spawn;
+use leaselock_io::runtime::tasks::Spawn;
 
 /// A pending acquisition. Dropping it before the reply cancels the acquisition.
 pub(crate) struct AcquireHandle {

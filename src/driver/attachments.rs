@@ -18,7 +18,7 @@ use crate::driver::services::ShutdownToken;
 use crate::driver::ticket_leases::TicketHandle;
 use crate::driver::update::{Decide, Updated};
 use crate::lease::state::LeaseState;
-use crate::runtime::clock::BootTime;
+use leaselock_io::runtime::clock::BootTime;
 
 /// The reply channel for a release. `None` if there's no caller, as when the guard was dropped.
 pub(super) type ReleaseReply = Option<oneshot::Sender<Result<ReleaseOutcome>>>;

@@ -14,7 +14,7 @@ use proto::protocol::expiry::takeover_delay;
 use proto::record::{EndReason, Record};
 use proto::types::holder::Owner;
 
-use crate::runtime::clock::WallTime;
+use leaselock_io::runtime::clock::WallTime;
 
 /// Returns how long the candidate with `config` must wait before it contends for `record`.
 pub(super) fn pause_before_campaign(

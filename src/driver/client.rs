@@ -31,13 +31,13 @@ use crate::lease::guard::{LeaseBackend, LockGuard};
 use crate::lease::holding::{HeldLock, Holding, Nesting, waits_for_itself};
 use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
-use crate::runtime::clock::{BootTime, ClockReading, WallTime, timeout};
-use crate::runtime::log_queue;
-use crate::runtime::tasks::Tasks;
-use crate::runtime::variables::Variables;
 use crate::storage::OnOutage;
 use crate::storage::RecordStore;
 use crate::storage::key;
+use leaselock_io::runtime::clock::{BootTime, ClockReading, WallTime, timeout};
+use leaselock_io::runtime::log_queue;
+use leaselock_io::runtime::tasks::Tasks;
+use leaselock_io::runtime::variables::Variables;
 
 /// How long a shutdown waits for releases and cleanups. Any leases that remain are left to expire.
 /// Without a timeout, an unresponsive store could keep the program from exiting.

@@ -28,8 +28,8 @@ use crate::driver::record::RecordHandle;
 use crate::driver::{list, tickets};
 use crate::inspect::HolderInfo;
 use crate::lease::options::DeadIf;
-use crate::runtime::clock::timeout;
-use crate::runtime::tasks::Spawn;
+use leaselock_io::runtime::clock::timeout;
+use leaselock_io::runtime::tasks::Spawn;
 
 /// The delay between rounds of callbacks doubles from `MIN_DELAY` up to `MAX_DELAY`. We back off
 /// because a callback may use a rate-limited API: GitHub, for example, allows a workflow 1,000

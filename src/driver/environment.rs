@@ -13,7 +13,7 @@ use proto::types::rng::Randomness;
 
 use crate::driver::attachments::Attachments;
 use crate::driver::services::Services;
-use crate::runtime::clock::{BootTime, ClockReading};
+use leaselock_io::runtime::clock::{BootTime, ClockReading};
 
 /// The production [`Environment`]. It lives for a single call into a machine.
 pub(super) struct DriverEnv<'a> {

@@ -25,8 +25,8 @@ use crate::driver::record::RecordHandle;
 use crate::driver::store_time::initial_token;
 use crate::driver::ticket_probe::{Freshness, TicketProbe};
 use crate::driver::{list, tickets};
-use crate::runtime::tasks::Spawn;
 use crate::storage::{OnAbsence, Priority};
+use leaselock_io::runtime::tasks::Spawn;
 
 /// Number of actions after which a task passes the next one to a new task. An in-memory store
 /// responds without ever yielding, so one busy record could otherwise monopolise the thread. The

@@ -18,8 +18,8 @@ use tokio::sync::oneshot;
 
 use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard};
 use crate::lease::state::{BeginRelease, LeaseState};
-use crate::runtime::mutex::Mutex;
-use crate::runtime::tasks::{Spawn, Tasks};
+use leaselock_io::runtime::mutex::Mutex;
+use leaselock_io::runtime::tasks::{Spawn, Tasks};
 
 /// The result of a shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]

@@ -5,7 +5,7 @@ use proto::record::OnceResult;
 use proto::types::error::{Error, ErrorKind, Result};
 
 use crate::lease::guard::LockGuard;
-use crate::runtime::clock::BootTime;
+use leaselock_io::runtime::clock::BootTime;
 
 /// The result of an acquisition that ended without an error.
 #[derive(Debug)]

@@ -49,12 +49,12 @@ use crate::driver::update::{MAX_ATTEMPTS, Updated};
 use crate::lease::events::End;
 use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard};
 use crate::lease::state::{LeaseState, Occupancy};
-use crate::runtime::clock::{BootTime, ClockReading, WallTime};
-use crate::runtime::log_queue::log_later;
-use crate::runtime::mutex::Mutex;
-use crate::runtime::tasks::Spawn;
 use crate::storage::key;
 use crate::storage::{OnAbsence, RecordStore};
+use leaselock_io::log_later;
+use leaselock_io::runtime::clock::{BootTime, ClockReading, WallTime};
+use leaselock_io::runtime::mutex::Mutex;
+use leaselock_io::runtime::tasks::Spawn;
 
 /// Spawns a task that performs an action and feeds the response back to the record. This is a
 /// callback because performing an action may drive other records, such as a ticket's.

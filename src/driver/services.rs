@@ -19,9 +19,9 @@ use tokio::sync::{OnceCell, oneshot, watch};
 use crate::driver::guards::GuardList;
 use crate::driver::ticket_leases::TicketLeases;
 use crate::lease::options::LockOptions;
-use crate::runtime::mutex::Mutex;
-use crate::runtime::tasks::Tasks;
 use crate::storage::RecordStore;
+use leaselock_io::runtime::mutex::Mutex;
+use leaselock_io::runtime::tasks::Tasks;
 
 #[derive(Debug)]
 pub(super) struct Services {

@@ -12,8 +12,8 @@ use proto::types::error::Error;
 use proto::types::holder::HolderId;
 
 use crate::driver::outcome::AcquireOutcome;
-use crate::runtime::clock::ClockReading;
-use crate::runtime::log_queue::log_later;
+use leaselock_io::log_later;
+use leaselock_io::runtime::clock::ClockReading;
 
 /// Counts an acquisition attempt.
 pub(super) fn report_attempt() {

@@ -10,7 +10,7 @@ use proto::types::holder::HolderId;
 
 use crate::lease::guard::LockGuard;
 use crate::lease::state::LeaseState;
-use crate::runtime::mutex::Mutex;
+use leaselock_io::runtime::mutex::Mutex;
 
 /// An open ticket. Dropping the handle releases the ticket, so each record that depends on the
 /// ticket keeps an `Arc` to it.

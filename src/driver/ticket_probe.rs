@@ -17,8 +17,8 @@ use proto::types::holder::HolderId;
 
 use crate::driver::record::RecordHandle;
 use crate::driver::store_time::fetch_store_time;
-use crate::runtime::clock::{BootTime, ClockReading};
-use crate::runtime::log_queue::log_later;
+use leaselock_io::log_later;
+use leaselock_io::runtime::clock::{BootTime, ClockReading};
 
 /// Checks whether another owner's ticket is alive, and ends it if it has expired.
 pub(crate) struct TicketProbe<'a> {

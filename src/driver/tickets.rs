@@ -28,9 +28,9 @@ use crate::driver::record::RecordHandle;
 use crate::driver::ticket_leases::TicketHandle;
 use crate::driver::ticket_probe::{Freshness, TicketProbe};
 use crate::lease::options::LockOptions;
-use crate::runtime::log_queue::log_later;
-use crate::runtime::tasks::Spawn;
 use crate::storage::key;
+use leaselock_io::log_later;
+use leaselock_io::runtime::tasks::Spawn;
 
 /// How long a shutdown waits for the deletion of a ticket that was already closed by a write. Such
 /// a ticket blocks no one, and just remains until it's pruned.

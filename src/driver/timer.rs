@@ -19,8 +19,8 @@ use tokio::sync::Notify;
 use crate::driver::panics::MAX_PANICS;
 use crate::driver::services::Services;
 use crate::driver::slot_cache::SlotId;
-use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
-use crate::runtime::mutex::Mutex;
+use leaselock_io::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
+use leaselock_io::runtime::mutex::Mutex;
 
 /// The timer's interface to a record.
 pub(super) trait Timed: Clone + Send + Sync + 'static {

@@ -5,7 +5,7 @@ use proto::types::holder::Owner;
 
 use crate::driver::record::RecordHandle;
 use crate::lease::events::Call;
-use crate::runtime::log_queue;
+use leaselock_io::runtime::log_queue;
 
 /// Runs `acquisition`, and reports at most once that `call` is waiting for `record`.
 pub(super) async fn report_during<T>(

@@ -12,7 +12,7 @@ use proto::lease::{LeaseOp, ReleaseKind, ReleaseOutcome};
 use proto::types::error::Result;
 use tokio::sync::oneshot;
 
-use crate::runtime::tasks::Spawn;
+use leaselock_io::runtime::tasks::Spawn;
 
 /// Executes a guard's commands. There's one implementation for a lease on a single record, and one
 /// for a quorum.

@@ -25,8 +25,8 @@ use tracing::field::display;
 use tracing::level_filters::LevelFilter;
 use tracing::{Dispatch, Level, Span, dispatcher, event_enabled, info, warn};
 
-use crate::runtime::clock::{Clock, ClockReading};
-use crate::runtime::log_queue;
+use leaselock_io::runtime::clock::{Clock, ClockReading};
+use leaselock_io::runtime::log_queue;
 
 const WAITING: &str = "leaselock::events::waiting";
 const ACQUIRED: &str = "leaselock::events::acquired";

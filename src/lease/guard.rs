@@ -37,11 +37,11 @@ use crate::lease::holding::Holding;
 pub(crate) use crate::lease::state::lost_or_ended;
 use crate::lease::state::{BeginRelease, LeaseState, LeaseWatch, not_held_error};
 #[cfg(feature = "schedule")]
-use crate::runtime::clock::WallTime;
-use crate::runtime::log_queue;
-use crate::runtime::tasks::Spawn;
-#[cfg(feature = "schedule")]
 use crate::schedule::Period;
+#[cfg(feature = "schedule")]
+use leaselock_io::runtime::clock::WallTime;
+use leaselock_io::runtime::log_queue;
+use leaselock_io::runtime::tasks::Spawn;
 
 /// An RAII guard for a lock. The lock is held while [`is_held`](Self::is_held) returns `true`.
 ///
@@ -1110,7 +1110,7 @@ pub(crate) async fn observe<T>(guards: &[LockGuard], work: impl Future<Output = 
 mod tests {
     use super::*;
     use crate::lease::state::testing::{ManualClock, at, id};
-    use crate::runtime::mutex::Mutex;
+    use leaselock_io::runtime::mutex::Mutex;
 
     /// A backend that stores its commands for the test to inspect.
     #[derive(Default)]

@@ -29,7 +29,7 @@ use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
 use crate::lease::state::BeginRelease;
-use crate::runtime::log_queue;
+use leaselock_io::runtime::log_queue;
 
 /// A lease that isn't tied to a process. Any process can [resume](crate::Lock::resume) or
 /// [release](crate::Lock::release_detached) it.

@@ -38,8 +38,8 @@ use crate::lease::primitive::Primitive;
 use crate::lease::setters::option_methods;
 use crate::lease::state::LeaseWatch;
 use crate::lock::methods::timeout_method;
-use crate::runtime::clock::{BootTime, Clock, timeout};
 use crate::storage::key;
+use leaselock_io::runtime::clock::{BootTime, Clock, timeout};
 
 /// The window's size after a wait, and the factor by which it then grows.
 const FIRST_WINDOW: usize = 4;

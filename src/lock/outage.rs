@@ -9,7 +9,7 @@ use std::time::Duration;
 use proto::machine::Wait;
 use proto::types::error::Error;
 
-use crate::runtime::clock::BootTime;
+use leaselock_io::runtime::clock::BootTime;
 
 /// How long an outage must last before a wait without a deadline reports it.
 const MAX_OUTAGE: Duration = Duration::from_secs(30);

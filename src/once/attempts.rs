@@ -21,7 +21,7 @@ use crate::driver::LockTarget;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::lock::outage::{AfterFailure, StoreOutage};
-use crate::runtime::clock::ClockReading;
+use leaselock_io::runtime::clock::ClockReading;
 
 /// The maximum interval between reads while waiting out `retry_after`. We keep reading because an
 /// operator may reset the key, or a caller without that limit may succeed.

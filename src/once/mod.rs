@@ -58,12 +58,12 @@ pub(crate) use crate::once::seen::Seen;
 use crate::once::success::DEFAULT_RECORD_TIMEOUT;
 pub use crate::once::success::Recording;
 pub(crate) use crate::once::success::UnrecordedSuccesses;
-use crate::runtime::clock::WallTime;
 #[cfg(feature = "schedule")]
 use crate::schedule::{Period, Schedule};
 pub(crate) use crate::storage::key::JOBS_FOLDER;
 #[cfg(feature = "schedule")]
 pub(crate) use crate::storage::key::WAIT_SEPARATOR;
+use leaselock_io::runtime::clock::WallTime;
 
 /// A handle for work that runs once per key.
 ///

@@ -30,9 +30,9 @@ use crate::driver::{LockTarget, initial_token};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::once::attempts::{read_record, retrying};
-use crate::runtime::clock::{BootTime, ClockReading, WallTime};
-use crate::runtime::mutex::Mutex;
 use crate::schedule::{Period, Schedule};
+use leaselock_io::runtime::clock::{BootTime, ClockReading, WallTime};
+use leaselock_io::runtime::mutex::Mutex;
 
 /// The log target for warnings about problems that the user wouldn't otherwise notice. The CLI
 /// prints these even with `-q`.

@@ -20,8 +20,8 @@ use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::once::seen::ReadAhead;
 use crate::once::success::{Recording, UnrecordedSuccesses};
-use crate::runtime::clock::WallTime;
-use crate::runtime::log_queue;
+use leaselock_io::runtime::clock::WallTime;
+use leaselock_io::runtime::log_queue;
 
 /// The configuration of a [`Once`](crate::once::Once). A run keeps a copy for recording its result.
 #[derive(Clone)]

@@ -32,8 +32,8 @@ use proto::types::token::FencingToken;
 use crate::driver::{AcquireOutcome, LockTarget};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
-use crate::runtime::clock::{ClockReading, WallTime};
-use crate::runtime::mutex::Mutex;
+use leaselock_io::runtime::clock::{ClockReading, WallTime};
+use leaselock_io::runtime::mutex::Mutex;
 
 /// The default for how long to keep trying to record a success, in addition to one TTL.
 ///

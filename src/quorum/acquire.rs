@@ -21,7 +21,7 @@ use crate::quorum::lease::into_composite_guard;
 use crate::quorum::round::{Round, RoundOutcome};
 use crate::quorum::tally::RoundFailure;
 use crate::quorum::view::no_majority;
-use crate::runtime::clock::{BootTime, timeout};
+use leaselock_io::runtime::clock::{BootTime, timeout};
 
 /// How many races a `Wait::Try` acquisition may lose without seeing a winner before it gives up.
 /// The lock may well be free in that case, so a single split vote shouldn't cause a failure.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proto::lease::LeaseConfig;
 
 use crate::driver::client::Client;
-use crate::runtime::clock::Clock;
+use leaselock_io::runtime::clock::Clock;
 
 /// The lock's name, stores and options, shared by all rounds and by the resulting lease.
 #[derive(Debug)]

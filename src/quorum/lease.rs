@@ -34,10 +34,10 @@ use crate::lease::state::LeaseState;
 use crate::lock::lock_all::release_all;
 use crate::quorum::round::Round;
 use crate::quorum::vote::MemberReport;
-use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
-use crate::runtime::log_queue::log_later;
-use crate::runtime::mutex::Mutex;
-use crate::runtime::tasks::Spawn;
+use leaselock_io::log_later;
+use leaselock_io::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
+use leaselock_io::runtime::mutex::Mutex;
+use leaselock_io::runtime::tasks::Spawn;
 
 /// Converts a winning round into the user's guard, and starts its [`CompositeTask`].
 ///

@@ -50,9 +50,9 @@ use crate::lease::setters::option_methods;
 use crate::lock::methods::timeout_method;
 use crate::quorum::context::QuorumContext;
 pub use crate::quorum::view::{QuorumInfo, QuorumMember};
-use crate::runtime::clock::Clock;
 use crate::storage::OnOutage;
 use crate::storage::key;
+use leaselock_io::runtime::clock::Clock;
 
 /// An odd number of independent stores that grant locks by majority.
 ///

@@ -11,7 +11,7 @@ use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::quorum::view::most_common_holder;
 use crate::quorum::vote::MemberReport;
-use crate::runtime::clock::BootTime;
+use leaselock_io::runtime::clock::BootTime;
 
 /// The reports of one round. Owns the guards of the acquired members.
 #[derive(Debug)]

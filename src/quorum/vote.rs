@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use crate::driver::{AcquireOutcome, LockTarget};
 use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
-use crate::runtime::clock::BootTime;
+use leaselock_io::runtime::clock::BootTime;
 
 /// How far two members' clocks and response times may differ before the first holder of a new lock
 /// loses a vote.

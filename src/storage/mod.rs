@@ -1,4 +1,4 @@
-//! All communication with the object store. Nothing here decides who holds a lock.
+//! Records, tickets and users' objects in the store. Nothing here decides who holds a lock.
 //!
 //! Start with [`RecordStore`] in `records/store.rs`, which the rest of the library uses for its
 //! reads and writes. Each layer imports only the layers below it:
@@ -12,21 +12,14 @@
 //! | [`objects`] | reads and writes the user's fenced objects |
 //! | [`write`](mod@write) | sends a conditional write and determines its outcome |
 //! | [`check`] | verifies that the store honours conditional writes |
-//! | `cloud` | clients for S3, Azure and GCS |
-//! | [`time`] | reads the store's clock |
-//! | [`transport`] | sends one request with a timeout, and classifies its error |
-//! | [`config`] | the user's store configuration |
-//! | [`backend`] | an opened client, and what we may assume about it |
 //! | [`key`] | validates names and maps them to keys |
+//!
+//! Single requests, the clouds' clients and the store's clock are in [`leaselock_io`].
 //!
 //! Three related things live in `crates/proto` instead: backoff (`types/backoff.rs`), the default
 //! request timeout (`lease/config.rs`), and the record size limit (`record/kind.rs`).
 
-pub(crate) mod backend;
 pub(crate) mod check;
-#[cfg(feature = "__http")]
-pub(crate) mod cloud;
-pub(crate) mod config;
 #[cfg(feature = "__internals")]
 pub(crate) mod internals;
 pub(crate) mod key;
@@ -34,18 +27,16 @@ pub(crate) mod objects;
 pub(crate) mod open;
 pub(crate) mod probes;
 pub(crate) mod records;
-mod time;
-mod transport;
 mod write;
 
-pub(crate) use crate::storage::backend::limit::Priority;
-pub(crate) use crate::storage::backend::version::{last_modified, to_condition};
 pub(crate) use crate::storage::check::verifier::Purpose;
 pub(crate) use crate::storage::records::codec::check_counter;
 pub(crate) use crate::storage::records::listing::ListedRecord;
 pub(crate) use crate::storage::records::store::RecordStore;
-pub(crate) use crate::storage::transport::error::{
+pub(crate) use leaselock_io::backend::limit::Priority;
+pub(crate) use leaselock_io::backend::version::{last_modified, to_condition};
+pub(crate) use leaselock_io::transport::error::{
     OnAbsence, is_blocked_by_snapshots, may_lack_permission,
 };
-pub(crate) use crate::storage::transport::retry::OnOutage;
-pub(crate) use crate::storage::transport::transfers::Transfers;
+pub(crate) use leaselock_io::transport::retry::OnOutage;
+pub(crate) use leaselock_io::transport::transfers::Transfers;

@@ -19,14 +19,14 @@ use proto::record::{FenceMetadata, WriteId, find_padding, pad_at_end, pad_json};
 use proto::storage::{RetryPolicy, Version, WriteOutcome};
 use proto::types::error::{Error, ErrorKind, Result};
 
-use crate::storage::backend::version::version_of;
-use crate::storage::backend::{Backend, Delivery};
 use crate::storage::check::verifier::Verifier;
-use crate::storage::transport::error::OnAbsence;
-use crate::storage::transport::transfers::Transfers;
-use crate::storage::transport::{FetchedObject, Transport};
 use crate::storage::write::attempt::ConditionalWrite;
 use crate::storage::write::read_back::{Found, Retries};
+use leaselock_io::backend::version::version_of;
+use leaselock_io::backend::{Backend, Delivery};
+use leaselock_io::transport::error::OnAbsence;
+use leaselock_io::transport::transfers::Transfers;
+use leaselock_io::transport::{FetchedObject, Transport};
 
 /// No cloud accepts a longer key. Azure counts characters, whereas S3 and Google count bytes.
 const MAX_KEY_CHARS: usize = 1024;

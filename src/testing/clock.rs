@@ -15,8 +15,8 @@ use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use crate::runtime::clock::{BootTime, Clock, ClockReading, SystemClock};
-use crate::runtime::mutex::Mutex;
+use leaselock_io::runtime::clock::{BootTime, Clock, ClockReading, SystemClock};
+use leaselock_io::runtime::mutex::Mutex;
 
 /// The longest tokio timer that we set, so that a deadline of "never" can't overflow tokio's clock.
 /// A longer sleep sets a new timer when this one fires.

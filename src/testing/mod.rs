@@ -50,19 +50,19 @@ use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::admin::break_lease::Break;
+use crate::conditional_store::ConditionalStore;
 use crate::driver::client::Client;
 use crate::lease::guard::{GuardCommand, LockGuard};
 use crate::lease::options::LockOptions;
-use crate::runtime::activity::Activity;
-use crate::runtime::clock::Clock;
-use crate::runtime::log_queue;
-use crate::runtime::tasks::{Spawn, TaskRuntime};
-use crate::runtime::variables::Variables;
-use crate::storage::backend::conditional_store::ConditionalStore;
 use crate::storage::open::{self, OpenOptions};
 use crate::store::Store;
 use crate::testing::clock::FakeClock;
 use crate::testing::objects::Connection;
+use leaselock_io::runtime::activity::Activity;
+use leaselock_io::runtime::clock::Clock;
+use leaselock_io::runtime::log_queue;
+use leaselock_io::runtime::tasks::{Spawn, TaskRuntime, Tasks};
+use leaselock_io::runtime::variables::Variables;
 
 /// The owner of the locks that the fake acquires for the other process.
 const OTHER_OWNER: &str = "another process";
@@ -118,7 +118,7 @@ impl FakeStore {
     /// runtime, and [`Internal`](ErrorKind::Internal) if the system refuses to start a thread.
     pub fn with_runtime(runtime: TaskRuntime) -> Result<Self> {
         let activity = Activity::default();
-        let tasks = runtime.start()?.tracked_by(activity.clone());
+        let tasks = Tasks::start(runtime)?.tracked_by(activity.clone());
         let runtime = tasks.runtime().clone();
         let clock = FakeClock::new(runtime.clone());
 

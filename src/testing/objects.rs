@@ -14,12 +14,12 @@ use object_store::UpdateVersion;
 use object_store::path::Path;
 use tokio::sync::{RwLock, RwLockWriteGuard};
 
-use crate::runtime::clock::Clock;
-use crate::runtime::mutex::Mutex;
-use crate::storage::backend::BoxError;
-use crate::storage::backend::conditional_store::{ConditionalStore, StoredObject};
-use crate::storage::backend::delete::{ConditionalDelete, not_current};
+use crate::conditional_store::{ConditionalStore, StoredObject};
 use crate::testing::clock::FakeClock;
+use leaselock_io::backend::BoxError;
+use leaselock_io::backend::delete::{ConditionalDelete, not_current};
+use leaselock_io::runtime::clock::Clock;
+use leaselock_io::runtime::mutex::Mutex;
 
 /// One process's connection to the bucket. Cutting it also cuts its clones.
 #[derive(Clone)]

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use crate::architecture::{LIBRARY, sources};
+
 fn text(file: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
@@ -18,8 +20,7 @@ fn metrics(text: &str) -> BTreeSet<&str> {
 
 #[test]
 fn every_alert_uses_metrics_that_exist() {
-    let library: String =
-        crate::architecture::sources("src").into_iter().map(|(_, code)| code).collect();
+    let library: String = LIBRARY.into_iter().flat_map(sources).map(|(_, code)| code).collect();
     let source = library + &text("cli/src/commands/status/prometheus.rs");
     let existing = metrics(&source);
     for file in ["docs/alerts/leaselock.rules.yml", "docs/alerts/leaselock.test.yml"] {

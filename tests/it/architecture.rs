@@ -34,29 +34,39 @@ const LAYERS: &[&str] = &[
     "storage/objects",
     "storage/write",
     "storage/check",
-    "storage/cloud",
-    "storage/cloud/aws",
-    "storage/cloud/azure",
-    "storage/cloud/gcp",
-    "storage/cloud/delete",
-    "storage/cloud/build",
-    "storage/cloud/credentials",
-    "storage/cloud/http",
-    "storage/cloud/location",
-    "storage/cloud/settings",
-    "storage/time",
-    "storage/transport",
-    "storage/config",
-    "storage/backend",
     "storage/key",
     "schedule", // cron expressions, time zones and periods
-    "runtime",  // clocks, random numbers, tasks, metrics
-    "platform", // differences between Unix and Windows
+    "clock",
+    "credentials",
+    "conditional_store",
+];
+
+/// Like [`LAYERS`], for `crates/io/src/`. That crate's root describes each module.
+const IO_LAYERS: &[&str] = &[
+    "cloud",
+    "cloud/aws",
+    "cloud/azure",
+    "cloud/gcp",
+    "cloud/delete",
+    "cloud/build",
+    "cloud/credentials",
+    "cloud/http",
+    "cloud/location",
+    "cloud/settings",
+    "time",
+    "transport",
+    "config",
+    "backend",
+    "runtime",
+    "platform",
 ];
 
 /// Like [`LAYERS`], for `crates/proto/src/`. That crate's root describes each module.
 const PROTO_LAYERS: [&str; 7] =
     ["machine", "inspect", "lease", "storage", "protocol", "record", "types"];
+
+/// The sources that run with a clock and a store.
+pub(crate) const LIBRARY: [&str; 2] = ["src", "crates/io/src"];
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -121,6 +131,16 @@ fn offenders(folder: &str, words: &[&str], allowed: &[&str]) -> Vec<String> {
     offenders
 }
 
+/// Like [`offenders`], for the library together with its I/O crate.
+fn offenders_in_library(words: &[&str], allowed: &[&str]) -> Vec<String> {
+    LIBRARY.iter().flat_map(|folder| offenders(folder, words, allowed)).collect()
+}
+
+/// Like [`users_of`], for the library together with its I/O crate.
+fn users_in_library(names: &[&str], allowed: &[&str]) -> Vec<String> {
+    LIBRARY.iter().flat_map(|folder| users_of(folder, names, allowed)).collect()
+}
+
 /// Like [`offenders`], for `names` that the library or the protocol defines.
 ///
 /// Panics if neither uses one of the `names` any more. After a rename, the rule would otherwise
@@ -128,7 +148,10 @@ fn offenders(folder: &str, words: &[&str], allowed: &[&str]) -> Vec<String> {
 fn users_of(folder: &str, names: &[&str], allowed: &[&str]) -> Vec<String> {
     for name in names {
         let is_used = |crate_root| !offenders(crate_root, &[name], &[]).is_empty();
-        assert!(is_used("src") || is_used("crates/proto/src"), "{name} no longer exists");
+        assert!(
+            LIBRARY.into_iter().any(is_used) || is_used("crates/proto/src"),
+            "{name} no longer exists"
+        );
     }
     offenders(folder, names, allowed)
 }
@@ -151,13 +174,15 @@ fn dependencies_among<'a>(folder: &str, packages: &[&'a str]) -> Vec<&'a str> {
 #[test]
 fn each_layer_imports_only_lower_layers() {
     assert_eq!(Imports::read(&root().join("src")).upward(LAYERS), [""; 0]);
+    assert_eq!(Imports::read(&root().join("crates/io/src")).upward(IO_LAYERS), [""; 0]);
     assert_eq!(Imports::read(&root().join("crates/proto/src")).upward(&PROTO_LAYERS), [""; 0]);
 }
 
 /// These primitives can't break mutual exclusion as long as they only use locks.
 #[test]
 fn primitives_built_on_locks_use_neither_the_driver_nor_storage() {
-    let below_locks = ["crate::driver", "crate::storage", "proto::machine", "proto::protocol"];
+    let below_locks =
+        ["crate::driver", "crate::storage", "leaselock_io", "proto::machine", "proto::protocol"];
     let mut found = Vec::new();
     let mut checked = 0;
     for (path, code) in sources("src") {
@@ -212,7 +237,9 @@ fn each_layer_of_the_verifiers_and_the_directory_store_imports_only_lower_layers
 #[test]
 fn files_import_each_other_without_a_circle() {
     let others = ["verify/sim/src", "verify/model/src", "crates/directory/src"];
-    for src in ["src", "crates/proto/src", "node/src", "python/src"].into_iter().chain(others) {
+    for src in
+        LIBRARY.into_iter().chain(["crates/proto/src", "node/src", "python/src"]).chain(others)
+    {
         assert_eq!(Imports::read(&root().join(src)).in_circles(), [""; 0], "in {src}");
     }
 }
@@ -235,33 +262,42 @@ fn storage_does_not_decide_who_holds_a_lock() {
 }
 
 #[test]
+fn the_io_crate_never_reads_a_record() {
+    let of_records =
+        ["proto::record", "proto::protocol", "proto::machine", "proto::lease", "proto::inspect"];
+    assert_eq!(users_of("crates/io/src", &of_records, &[]), [""; 0]);
+    assert_eq!(offenders("crates/io/src", &["proto::{"], &[]), [""; 0], "a group would hide them");
+}
+
+#[test]
 fn only_records_know_their_json() {
     // Other JSON is allowed in three places: the store check's claim, the cloud providers'
     // credential formats, and the diagnosis report.
     let allowed = [
         "src/storage/check/claim.rs",
         "src/storage/check/diagnosis.rs",
-        "src/storage/cloud/aws/credentials.rs",
-        "src/storage/cloud/azure/credentials.rs",
-        "src/storage/cloud/gcp/credentials.rs",
-        "src/storage/cloud/credentials/",
-        "src/storage/cloud/http/quoted_secrets.rs",
+        "crates/io/src/cloud/aws/credentials.rs",
+        "crates/io/src/cloud/azure/credentials.rs",
+        "crates/io/src/cloud/gcp/credentials.rs",
+        "crates/io/src/cloud/credentials/",
+        "crates/io/src/cloud/http/quoted_secrets.rs",
     ];
     let tests = ["src/storage/key/vectors.rs"];
-    assert_eq!(offenders("src", &["serde_json"], &[&allowed[..], &tests].concat()), [""; 0]);
+    assert_eq!(offenders_in_library(&["serde_json"], &[&allowed[..], &tests].concat()), [""; 0]);
     let allowed = ["src/record/", "src/inspect.rs"];
     assert_eq!(offenders("crates/proto/src", &["serde_json"], &allowed), [""; 0]);
 }
 
 #[test]
 fn only_storage_writes() {
-    assert_eq!(offenders("src", &["put_opts", "PutMode", ".put("], &["src/storage/"]), [""; 0]);
+    let allowed = ["src/storage/", "src/conditional_store.rs", "crates/io/"];
+    assert_eq!(offenders_in_library(&["put_opts", "PutMode", ".put("], &allowed), [""; 0]);
 }
 
 #[test]
 fn only_machines_write_records() {
     let allowed = ["src/driver/execute.rs", "src/storage/", "src/fencing/"];
-    assert_eq!(users_of("src", &[".compare_and_swap("], &allowed), [""; 0]);
+    assert_eq!(users_in_library(&[".compare_and_swap("], &allowed), [""; 0]);
 }
 
 /// An unconditional delete of a record could remove a holder's entry (hazard H59).
@@ -269,33 +305,33 @@ fn only_machines_write_records() {
 fn only_pruning_deletes_records_and_never_without_a_condition() {
     let allowed =
         ["src/storage/records/delete.rs", "src/storage/probes/delete.rs", "src/admin/prune/"];
-    assert_eq!(users_of("src", &["delete_if_unchanged("], &allowed), [""; 0]);
+    assert_eq!(users_in_library(&["delete_if_unchanged("], &allowed), [""; 0]);
     let plain = [".delete(", "delete_ticket(", "delete_best_effort("];
     assert_eq!(users_of("src/admin/prune", &plain, &[]), [""; 0]);
     let builds_a_deletion = ["(Method::DELETE", "_mut() = Method::DELETE"];
-    assert_eq!(offenders("src", &builds_a_deletion, &["cloud/delete.rs"]), [""; 0]);
+    assert_eq!(offenders_in_library(&builds_a_deletion, &["cloud/delete.rs"]), [""; 0]);
 }
 
 #[test]
 fn clocks_and_random_numbers_have_one_source() {
     let clocks = ["Instant::now", "SystemTime::now", "tokio::time"];
     assert_eq!(
-        offenders("src", &clocks, &["src/runtime/clock.rs", "src/testing/clock.rs"]),
+        offenders_in_library(&clocks, &["crates/io/src/runtime/clock.rs", "src/testing/clock.rs"]),
         [""; 0]
     );
     let random = ["getrandom", "new_v4", "rand::"];
-    assert_eq!(offenders("src", &random, &["src/runtime/rng.rs"]), [""; 0]);
+    assert_eq!(offenders_in_library(&random, &["crates/io/src/runtime/rng.rs"]), [""; 0]);
 }
 
 #[test]
 fn only_the_platform_and_what_windows_lacks_call_the_system() {
     let calls = ["rustix", "nix::unistd", "windows_sys", "std::os::", "net::unix"];
     let allowed = [
-        "src/platform/",
+        "crates/io/src/platform/",
         // This module opens directories.
         "src/storage/open/mod.rs",
     ];
-    assert_eq!(offenders("src", &calls, &allowed), [""; 0]);
+    assert_eq!(offenders_in_library(&calls, &allowed), [""; 0]);
 }
 
 /// A store can be given its own environment variables, and must then not fall back on the
@@ -303,32 +339,35 @@ fn only_the_platform_and_what_windows_lacks_call_the_system() {
 #[test]
 fn variables_and_http_clients_have_one_source() {
     let reads = ["env::var", "env::home_dir", "temp_dir", "from_env", "OsEnv", "Command::new"];
-    assert_eq!(offenders("src", &reads, &["src/runtime/variables.rs"]), [""; 0]);
+    assert_eq!(offenders_in_library(&reads, &["crates/io/src/runtime/variables.rs"]), [""; 0]);
     assert_eq!(offenders("crates/proto/src", &reads, &[]), [""; 0]);
     assert_eq!(offenders("crates/check/src", &reads, &[]), [""; 0]);
     assert_eq!(offenders("crates/directory/src", &reads, &["_tests.rs"]), [""; 0]);
     // Only the builder and our tests' raw client may read the process's environment. All other code
     // runs on behalf of an open store, and must use that store's variables.
     let openers = ["src/store.rs", "src/internals.rs"];
-    assert_eq!(users_of("src", &["Variables::of_process"], &openers), [""; 0]);
+    assert_eq!(users_in_library(&["Variables::of_process"], &openers), [""; 0]);
 
     // Unless configured explicitly, these look up the proxy and certificates in the process's
     // environment.
     let clients = ["ReqwestConnector", "reqwest::Client", "load_native_certs", "probe::probe"];
-    let allowed = ["src/storage/cloud/http/clients.rs", "src/storage/cloud/http/options.rs"];
-    assert_eq!(offenders("src", &clients, &allowed), [""; 0]);
+    let allowed = ["crates/io/src/cloud/http/clients.rs", "crates/io/src/cloud/http/options.rs"];
+    assert_eq!(offenders_in_library(&clients, &allowed), [""; 0]);
 }
 
 #[test]
 fn only_clients_of_stores_open_sockets() {
     let banned = ["UdpSocket", "TcpStream", "TcpListener", "UnixStream", "UnixDatagram"];
-    assert_eq!(offenders("src", &banned, &[]), [""; 0]);
+    assert_eq!(offenders_in_library(&banned, &[]), [""; 0]);
 }
 
 #[test]
-fn the_crates_depend_on_nothing_else_in_the_workspace() {
+fn only_the_io_crate_depends_on_other_crates_of_the_workspace() {
     for (path, manifest) in files("crates", &["Cargo.toml"]) {
-        assert!(!manifest.contains("path ="), "{}", path.display());
+        let paths = manifest.split("path = \"").skip(1).filter_map(|rest| rest.split('"').next());
+        let expected: &[&str] =
+            if path.starts_with("crates/io") { &["../proto", "../directory"] } else { &[] };
+        assert_eq!(paths.collect::<Vec<_>>(), expected, "{}", path.display());
     }
 }
 

@@ -25,10 +25,10 @@ use crate::admin::prune::pruner::Pruner;
 use crate::admin::prune::report::PruneOutcome;
 pub use crate::admin::prune::report::{PruneProgress, PruneReport, PrunedKind};
 use crate::driver::client::Client;
-use crate::runtime::mutex::Mutex;
 use crate::storage::key;
 use crate::storage::key::OwnObject;
 use crate::storage::{ListedRecord, is_blocked_by_snapshots, may_lack_permission};
+use leaselock_io::runtime::mutex::Mutex;
 
 const PERMISSIONS: &str = "pruning needs permission to list and read objects, to delete records \
      conditionally, and to write and delete below `.leaselock/`";

@@ -7,7 +7,7 @@ use proto::protocol::prune::KeptReason;
 use proto::types::error::Error;
 use serde::{Serialize, Serializer};
 
-use crate::runtime::mutex::Mutex;
+use leaselock_io::runtime::mutex::Mutex;
 
 /// The counts from one run of [`Store::prune`](crate::Store::prune).
 ///

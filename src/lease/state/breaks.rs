@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use proto::lease::LossReason;
 use proto::types::holder::HolderId;
 
-use crate::runtime::clock::ClockReading;
+use leaselock_io::runtime::clock::ClockReading;
 
 /// The break state of one lease. For a ticket, this includes the breaks of the entries under it.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use proto::protocol::expiry::holder_validity;
 
-use crate::runtime::clock::{BootTime, ClockReading, WallTime};
+use leaselock_io::runtime::clock::{BootTime, ClockReading, WallTime};
 
 /// The end of a period that began at a known time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use proto::lease::LeaseConfig;
 
 use crate::lease::state::deadline::Deadline;
-use crate::runtime::clock::ClockReading;
+use leaselock_io::runtime::clock::ClockReading;
 
 /// The start time of one hold. The maximum duration is stored in the [`LeaseConfig`], which many
 /// leases share.

@@ -65,10 +65,10 @@ use crate::lease::state::running_work::RunningWork;
 use crate::lease::state::status::LeaseStatus;
 use crate::lease::state::watched::Watched;
 use crate::lease::state::work_outcome::WorkOutcome;
-use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, WallTime};
-use crate::runtime::log_queue::log_later;
-use crate::runtime::mutex::Mutex;
 use crate::storage::RecordStore;
+use leaselock_io::log_later;
+use leaselock_io::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, WallTime};
+use leaselock_io::runtime::mutex::Mutex;
 
 static NEXT_SERIAL: AtomicU64 = AtomicU64::new(0);
 

@@ -15,7 +15,7 @@
 use std::time::Duration;
 
 use crate::lease::state::phase::LeasePhase;
-use crate::runtime::clock::ClockReading;
+use leaselock_io::runtime::clock::ClockReading;
 
 /// The state of one member, as reported to [`Members::check`].
 #[derive(Clone, Debug)]

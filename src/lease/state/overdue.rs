@@ -15,7 +15,7 @@
 use std::time::Duration;
 
 use crate::lease::state::deadline::Deadline;
-use crate::runtime::clock::{BootTime, ClockReading};
+use leaselock_io::runtime::clock::{BootTime, ClockReading};
 
 /// One continuous period during which a lease is overdue.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use proto::lease::LossReason;
 use proto::types::error::{Error, ErrorKind, with_causes};
 
-use crate::runtime::clock::ClockReading;
+use leaselock_io::runtime::clock::ClockReading;
 
 /// The outcome of a lease's renewals so far.
 #[derive(Debug)]

@@ -9,8 +9,8 @@ use proto::types::token::FencingToken;
 
 use crate::lease::options::LockOptions;
 use crate::lease::state::lease_state::LeaseState;
-use crate::runtime::clock::{BootTime, Clock, ClockReading, WallTime};
-use crate::runtime::mutex::Mutex;
+use leaselock_io::runtime::clock::{BootTime, Clock, ClockReading, WallTime};
+use leaselock_io::runtime::mutex::Mutex;
 
 pub(crate) fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)

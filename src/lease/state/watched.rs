@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
-use crate::runtime::mutex::Mutex;
+use leaselock_io::runtime::mutex::Mutex;
 
 /// A value behind a mutex, with a change counter.
 #[derive(Debug)]

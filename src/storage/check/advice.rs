@@ -16,7 +16,7 @@ use proto::types::error::{Error, ErrorKind, Result};
 use serde::ser::SerializeStruct;
 use serde::{Serialize, Serializer};
 
-use crate::storage::transport::error::{is_refusal, may_lack_permission};
+use leaselock_io::transport::error::{is_refusal, may_lack_permission};
 
 /// Advice for operators whose store has no safe conditional delete.
 pub(in crate::storage) const INSTEAD_OF_PRUNING: &str = "put a date into the names of your locks, and let a \

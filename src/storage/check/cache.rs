@@ -35,13 +35,13 @@ use proto::storage::{StoreTimeBounds, Version};
 use proto::types::error::{ErrorKind, Result};
 use proto::types::text::printable;
 
-use crate::runtime::clock::WallTime;
-use crate::storage::backend::Backend;
-use crate::storage::backend::version::{to_condition, version_of};
 use crate::storage::check::minio;
 use crate::storage::check::proof::Proof;
-use crate::storage::transport::error::{OnAbsence, RequestError};
-use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
+use leaselock_io::backend::Backend;
+use leaselock_io::backend::version::{to_condition, version_of};
+use leaselock_io::runtime::clock::WallTime;
+use leaselock_io::transport::error::{OnAbsence, RequestError};
+use leaselock_io::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
 
 /// The `tracing` target for events warning that the store may be untrustworthy. No call returns
 /// these as errors, so the CLI prints them even without `-v`. It depends on this exact name.

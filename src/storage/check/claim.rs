@@ -21,12 +21,12 @@ use proto::storage::Version;
 use proto::types::text::printable;
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::clock::BootTime;
-use crate::storage::backend::version::last_modified;
-use crate::storage::backend::version::{to_condition, version_of};
 use crate::storage::check::cache;
-use crate::storage::transport::error::{MissingETag, RequestError};
-use crate::storage::transport::{Transport, uncached};
+use leaselock_io::backend::version::last_modified;
+use leaselock_io::backend::version::{to_condition, version_of};
+use leaselock_io::runtime::clock::BootTime;
+use leaselock_io::transport::error::{MissingETag, RequestError};
+use leaselock_io::transport::{Transport, uncached};
 
 /// How long a claim may go without a heartbeat before a process that needs the result takes it
 /// over. Allows for two heartbeats, plus timestamps that are rounded to whole seconds.

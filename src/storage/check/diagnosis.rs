@@ -22,18 +22,18 @@ use object_store::{ObjectMeta, PutOptions, UpdateVersion};
 use proto::types::error::{Error, ErrorKind, Result};
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 
-use crate::storage::backend::Backend;
-use crate::storage::backend::limit::{Priority, max_in_flight};
-use crate::storage::backend::version::to_condition;
 use crate::storage::check::advice;
 #[doc(hidden)]
 pub use crate::storage::check::advice::{Feature, Status, Support};
 use crate::storage::check::cache;
 use crate::storage::check::leftovers;
 use crate::storage::check::minio;
-use crate::storage::transport::error::{MissingETag, RequestError};
-use crate::storage::transport::providers;
-use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
+use leaselock_io::backend::Backend;
+use leaselock_io::backend::limit::{Priority, max_in_flight};
+use leaselock_io::backend::version::to_condition;
+use leaselock_io::transport::error::{MissingETag, RequestError};
+use leaselock_io::transport::providers;
+use leaselock_io::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
 
 /// The result of one step of the store check.
 pub type Finding = check::Finding<Error>;

@@ -14,7 +14,7 @@ use leaselock_check::{Diagnosis, Failure, Finding};
 use proto::types::error::{Error, ErrorKind};
 use proto::types::text::printable;
 
-use crate::runtime::clock::WallTime;
+use leaselock_io::runtime::clock::WallTime;
 
 /// The first word of a serialised proof. A pass starts with a number instead.
 const MARK: &str = "unfit";

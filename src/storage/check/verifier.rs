@@ -5,7 +5,7 @@
 //! test the store on scratch objects before relying on it. There are three checks:
 //!
 //! - The *full check* races concurrent writers, and takes about 700 requests. The races are skipped
-//!   for endpoints that [`providers`](crate::storage::transport::providers) recognises. A store
+//!   for endpoints that [`providers`](leaselock_io::transport::providers) recognises. A store
 //!   that has passed is *verified*, which is required before any write that adds a holder.
 //! - The *short check* only tests conditions sequentially, and takes about 10 requests. That's
 //!   enough for writes that add no holder, such as a renewal or a break. They still need to know
@@ -47,16 +47,16 @@ use proto::storage::Version;
 use proto::types::error::{Error, ErrorKind, Result};
 use tokio::sync::Notify;
 
-use crate::runtime::clock::BootTime;
-use crate::runtime::log_queue::log_later;
-use crate::runtime::mutex::Mutex;
 use crate::storage::check::cache::{self, ALERT_TARGET, CacheHit, CacheUpdate, Entry};
 use crate::storage::check::claim::{self, Claim, ClaimOutcome, Claimant};
 use crate::storage::check::diagnosis::{self, CheckOutcome, Dialect, Finding, Steps, Verdict};
 use crate::storage::check::leftovers;
 use crate::storage::check::own_client::SavedRaces;
 use crate::storage::check::proof::{self, Proof};
-use crate::storage::transport::Transport;
+use leaselock_io::log_later;
+use leaselock_io::runtime::clock::BootTime;
+use leaselock_io::runtime::mutex::Mutex;
+use leaselock_io::transport::Transport;
 
 /// Delay between reading a stale pass and starting to refresh it. By then, the acquisition that
 /// triggered the read has usually finished, so it doesn't compete with the races. A process that
@@ -880,8 +880,13 @@ impl CheckResults {
 
 #[cfg(test)]
 mod tests {
+    use leaselock_io::backend::OpenedStore;
+    use leaselock_io::runtime::clock::SystemClock;
+    use leaselock_io::runtime::rng::SystemRandomness;
+    use object_store::memory::InMemory;
+    use object_store::path::Path;
+
     use super::*;
-    use crate::storage::backend::Backend;
 
     const UNVERSIONED: Dialect =
         Dialect { has_versions: false, bare_e_tags: false, keeps_metadata: true };
@@ -933,7 +938,8 @@ mod tests {
 
     #[tokio::test]
     async fn short_check_does_not_verify_a_store() {
-        let transport = Transport::in_memory(Backend::Custom);
+        let opened = OpenedStore::custom(Arc::new(InMemory::new()), Path::default());
+        let transport = Transport::new(opened, Arc::new(SystemClock), Arc::new(SystemRandomness));
         let verifier = Verifier::of_own_client("InMemory");
 
         verifier.ensure_basic_check(&transport).await.unwrap();

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use http::Extensions;
 
-use crate::runtime::clock::WallTime;
-use crate::storage::transport::response::SharedExchange;
+use leaselock_io::runtime::clock::WallTime;
+use leaselock_io::transport::response::SharedExchange;
 
 /// Captures the response to one read or write sent through a cloud's raw client.
 #[derive(Debug, Default)]

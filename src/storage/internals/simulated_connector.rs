@@ -2,9 +2,9 @@
 
 use http::{Extensions, Uri};
 
-use crate::runtime::clock::{BootTime, WallTime};
-use crate::storage::time::date_monitor::DateMonitor;
-use crate::storage::transport::response::{Exchange, ObservedResponse, SharedExchange};
+use leaselock_io::runtime::clock::{BootTime, WallTime};
+use leaselock_io::time::date_monitor::DateMonitor;
+use leaselock_io::transport::response::{Exchange, ObservedResponse, SharedExchange};
 
 /// Reports requests to a simulated cloud, and the dates of their responses, to the library.
 #[derive(Debug)]

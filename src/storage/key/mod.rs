@@ -21,6 +21,7 @@ pub(crate) mod escape;
 #[cfg(test)]
 mod vectors;
 
+use leaselock_io::transport::SCRATCH;
 use object_store::path::{Path, PathPart};
 use percent_encoding::percent_decode_str;
 use proto::record::{Kind, Ticket};
@@ -44,9 +45,6 @@ const MAX_SEGMENT_BYTES: usize = 255 - ".lock#".len();
 /// any [escaped](crate::escape) text.
 const MAX_PREFIX_BYTES: usize = 256;
 const MAX_PREFIX_SEGMENTS: usize = 32;
-/// The folder for the library's own objects, such as tickets and probes. A name's leading dots
-/// are [encoded](encode), so it never contains a lock.
-pub(super) const SCRATCH: &str = ".leaselock";
 
 /// The folder for *markers*. The marker `=jobs/KEY` indicates that `KEY` is a scheduled job.
 ///

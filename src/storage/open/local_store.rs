@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::platform;
+use leaselock_io::platform;
 
 /// What users write in place of a URL.
 pub const NAME: &str = "local";

@@ -17,31 +17,40 @@ use std::sync::Arc;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreScheme};
 use proto::types::error::{Error, ErrorKind, Result};
+#[cfg(feature = "__http")]
+use proto::{lease::REQUEST_TIMEOUTS_PER_TTL, record::MIN_TTL};
 use url::Url;
 
-use crate::platform;
-use crate::runtime::variables::Variables;
-use crate::storage::backend::delete::{Deleter, MemoryStore};
-use crate::storage::backend::{Backend, OpenedStore};
 use crate::storage::check::verifier::Verifier;
-#[cfg(feature = "__http")]
-use crate::storage::cloud;
-#[cfg(feature = "__http")]
-use crate::storage::config::credentials::Callback;
-pub(crate) use crate::storage::config::options::OpenOptions;
-use crate::storage::config::redact::{self, before_query};
-use crate::storage::config::url_parts::{
-    azure_domain, invalid_url, looks_like_azurite, option_name, options_in, prefix_in,
-    remove_secrets, with_prefix,
-};
 use crate::storage::key;
 use crate::storage::open::local_store::LocalStore;
 use crate::storage::records::store::RecordStore;
-use crate::storage::transport::Transport;
+use leaselock_io::backend::delete::{Deleter, MemoryStore};
+use leaselock_io::backend::{Backend, OpenedStore};
+#[cfg(feature = "__http")]
+use leaselock_io::cloud;
+#[cfg(feature = "__http")]
+use leaselock_io::config::credentials::Callback;
+pub(crate) use leaselock_io::config::options::OpenOptions;
+use leaselock_io::config::redact::{self, before_query};
+use leaselock_io::config::url_parts::{
+    azure_domain, invalid_url, looks_like_azurite, option_name, options_in, prefix_in,
+    remove_secrets, with_prefix,
+};
+use leaselock_io::platform;
+use leaselock_io::runtime::variables::Variables;
+use leaselock_io::transport::Transport;
 
 /// `leaselock run` strips secret options from the URL that it passes to its child. It replaces each
 /// one with `withheld.NAME=ORIGIN`, where `ORIGIN` says where the option came from.
 const WITHHELD: &str = "withheld.";
+
+// The connection pool must suspect its connections before even the shortest request times out.
+#[cfg(feature = "__http")]
+const _: () = {
+    let shortest = MIN_TTL.as_millis() / REQUEST_TIMEOUTS_PER_TTL as u128;
+    assert!(cloud::http::pool::SUSPICIOUS_SILENCE.as_millis() < shortest);
+};
 
 /// Opens the store at the URL `text`. Also returns a version of the URL that is safe to print.
 ///
@@ -403,8 +412,8 @@ fn open_memory(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
 /// Fails if any other option remains, or if the directory is missing or can't hold locks.
 #[cfg(unix)]
 fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
-    use crate::platform::DirectoryStore;
-    use crate::storage::backend::identity::StoreIdentity;
+    use leaselock_io::backend::identity::StoreIdentity;
+    use leaselock_io::platform::DirectoryStore;
 
     // Don't create the directory by default. It may be a network share that isn't mounted, and
     // locks in a local replacement would only exclude processes on this host.
@@ -456,7 +465,7 @@ fn open_directory(url: &Url, _options: &mut OpenOptions) -> Result<OpenedStore> 
 fn unusable_directory(root: &std::path::Path, error: object_store::Error) -> Error {
     use object_store::Error::{NotFound, NotSupported, PermissionDenied};
 
-    use crate::storage::transport::hints;
+    use leaselock_io::transport::hints;
 
     let kind = match error {
         PermissionDenied { .. } => ErrorKind::PermissionDenied,
@@ -512,7 +521,7 @@ fn reject_remaining_options(options: &OpenOptions, complaint: &str) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::backend::identity::StoreIdentity;
+    use leaselock_io::backend::identity::StoreIdentity;
 
     fn identity(text: &str) -> Option<StoreIdentity> {
         let (store, _) = url(text, OpenOptions::default()).unwrap();

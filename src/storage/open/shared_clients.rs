@@ -18,12 +18,12 @@ use std::{env, fs};
 use proto::types::error::Result;
 use url::Url;
 
-use crate::platform::{self, FileVersion};
-use crate::runtime::mutex::Mutex;
-use crate::runtime::process_local::ProcessLocal;
-use crate::storage::backend::OpenedStore;
-use crate::storage::config::credentials::Callback;
-use crate::storage::config::options::OpenOptions;
+use leaselock_io::backend::OpenedStore;
+use leaselock_io::config::credentials::Callback;
+use leaselock_io::config::options::OpenOptions;
+use leaselock_io::platform::{self, FileVersion};
+use leaselock_io::runtime::mutex::Mutex;
+use leaselock_io::runtime::process_local::ProcessLocal;
 
 /// Maximum number of cached clients. A process rarely uses more stores at once. If it does, it only
 /// loses the sharing, because a store keeps its client alive after eviction.
@@ -117,7 +117,7 @@ impl ClientKey {
         #[cfg(feature = "aws-base")]
         for name in ["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"] {
             if let Some(path) = options.variables.exact(name) {
-                paths.extend(crate::storage::config::paths::expand(&options.variables, path));
+                paths.extend(leaselock_io::config::paths::expand(&options.variables, path));
             }
         }
         if let Some(folder) = options.variables.path("CLOUDSDK_CONFIG") {

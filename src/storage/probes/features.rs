@@ -15,17 +15,17 @@ use proto::record::Kind;
 use proto::storage::Version;
 use proto::types::error::{Error, ErrorKind, Result};
 
-use crate::runtime::clock::BootTime;
-use crate::storage::backend::Backend;
-use crate::storage::backend::version::last_modified;
 use crate::storage::check::advice::{self, ProbeResults, Support};
 use crate::storage::check::diagnosis::{Diagnosis, Steps};
 use crate::storage::check::verifier::Purpose;
 use crate::storage::key;
 use crate::storage::records::store::RecordStore;
-use crate::storage::transport::error::RequestError;
-use crate::storage::transport::retry::OnOutage;
-use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, uncached};
+use leaselock_io::backend::Backend;
+use leaselock_io::backend::version::last_modified;
+use leaselock_io::runtime::clock::BootTime;
+use leaselock_io::transport::error::RequestError;
+use leaselock_io::transport::retry::OnOutage;
+use leaselock_io::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, uncached};
 
 /// Number of successful responses, and of error responses, that the clock probe samples. The date
 /// monitor has also seen all responses from the preceding store check.

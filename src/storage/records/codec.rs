@@ -19,11 +19,11 @@ use proto::record::{Record, RecordError};
 use proto::types::error::{Error, ErrorKind, Result};
 use proto::types::token::FencingToken;
 
-use crate::runtime::clock;
-use crate::storage::backend::Backend;
 use crate::storage::key;
-use crate::storage::transport::Transport;
-use crate::storage::transport::error::RequestError;
+use leaselock_io::backend::Backend;
+use leaselock_io::runtime::clock;
+use leaselock_io::transport::Transport;
+use leaselock_io::transport::error::RequestError;
 
 /// Decodes the record at `key`. The inner error means that the body is corrupt, or refers to
 /// tickets that we wouldn't find.

@@ -13,14 +13,14 @@ use proto::storage::{Read, RetryPolicy};
 use proto::types::backoff::THROTTLING_RETRY_TIMEOUT;
 use proto::types::error::{Error, ErrorKind, Result};
 
-use crate::runtime::clock;
-use crate::storage::backend::Backend;
-use crate::storage::backend::delete::DeleteTarget;
-use crate::storage::backend::version::{to_condition, version_of};
 use crate::storage::key;
 use crate::storage::records::store::RecordStore;
-use crate::storage::transport::error::{OnAbsence, RequestError};
 use crate::storage::write::read_back::Retries;
+use leaselock_io::backend::Backend;
+use leaselock_io::backend::delete::DeleteTarget;
+use leaselock_io::backend::version::{to_condition, version_of};
+use leaselock_io::runtime::clock;
+use leaselock_io::transport::error::{OnAbsence, RequestError};
 
 /// Timeout for each request. It can be generous, since no lease depends on these requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

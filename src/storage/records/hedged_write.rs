@@ -21,9 +21,9 @@ use proto::types::holder::Nonce;
 
 use crate::storage::key;
 use crate::storage::records::store::RecordStore;
-use crate::storage::transport::hedge::{Certainty, Class};
 use crate::storage::write::attempt::ConditionalWrite;
 use crate::storage::write::read_back::Found;
+use leaselock_io::transport::hedge::{Certainty, Class};
 
 /// The extra request sent alongside a slow write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,10 +9,10 @@ use object_store::path::Path;
 use proto::types::error::Result;
 use proto::types::time::WallTime;
 
-use crate::storage::backend::version::last_modified;
 use crate::storage::key;
-use crate::storage::transport::Transport;
-use crate::storage::transport::retry::OnOutage;
+use leaselock_io::backend::version::last_modified;
+use leaselock_io::transport::Transport;
+use leaselock_io::transport::retry::OnOutage;
 
 /// A record as it appears in a listing, which may be arbitrarily out of date (hazard H33).
 #[derive(Clone, Debug)]

@@ -37,10 +37,6 @@ use proto::types::rng::Randomness;
 use proto::types::token::FencingToken;
 use tokio::sync::OnceCell;
 
-use crate::runtime::clock::{BootTime, Clock, WallTime};
-use crate::storage::backend::Backend;
-use crate::storage::backend::identity::StoreIdentity;
-use crate::storage::backend::version::{last_modified, version_of};
 use crate::storage::check::diagnosis::{Diagnosis, Steps};
 use crate::storage::check::replica::ReplicaWatch;
 use crate::storage::check::verifier::{Purpose, Verifier};
@@ -49,15 +45,19 @@ use crate::storage::objects::{
 };
 use crate::storage::records::listing::ListedRecord;
 use crate::storage::records::{codec, listing, tickets};
-use crate::storage::time::store_clock::{self, StoreClock};
-use crate::storage::transport::error::{OnAbsence, RequestError};
-use crate::storage::transport::hedge::Class;
-use crate::storage::transport::retry::{OnOutage, ReadRetrier};
-use crate::storage::transport::transfers::Transfers;
-use crate::storage::transport::{FetchedObject, Transport, uncached};
 use crate::storage::write::attempt::ConditionalWrite;
 use crate::storage::write::read_back::{Found, Retries};
 use crate::storage::{check, key};
+use leaselock_io::backend::Backend;
+use leaselock_io::backend::identity::StoreIdentity;
+use leaselock_io::backend::version::{last_modified, version_of};
+use leaselock_io::runtime::clock::{BootTime, Clock, WallTime};
+use leaselock_io::time::store_clock::{self, StoreClock};
+use leaselock_io::transport::error::{OnAbsence, RequestError};
+use leaselock_io::transport::hedge::Class;
+use leaselock_io::transport::retry::{OnOutage, ReadRetrier};
+use leaselock_io::transport::transfers::Transfers;
+use leaselock_io::transport::{FetchedObject, Transport, uncached};
 
 /// The concurrent request limit assumed for a store that has none. It's the default on most hosts.
 const USUAL_MAX_REQUESTS: usize = 128;

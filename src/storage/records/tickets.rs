@@ -15,11 +15,11 @@ use proto::storage::USUAL_REQUEST;
 use proto::types::error::Result;
 use proto::types::time::WallTime;
 
-use crate::runtime::clock;
-use crate::storage::backend::version::last_modified;
 use crate::storage::key;
-use crate::storage::transport::Transport;
-use crate::storage::transport::error::RequestError;
+use leaselock_io::backend::version::last_modified;
+use leaselock_io::runtime::clock;
+use leaselock_io::transport::Transport;
+use leaselock_io::transport::error::RequestError;
 
 /// The size in bytes of a closed ticket, which is equivalent to a deleted one. A ticket with a
 /// holder is several times larger.

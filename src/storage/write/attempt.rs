@@ -7,11 +7,11 @@ use object_store::Attributes;
 use object_store::path::Path;
 use proto::storage::{RetryPolicy, Version};
 
-use crate::storage::backend::version::to_condition;
 use crate::storage::check::verifier::Verifier;
-use crate::storage::transport::Transport;
-use crate::storage::transport::error::{OnAbsence, RequestError};
-use crate::storage::transport::transfers::Transfers;
+use leaselock_io::backend::version::to_condition;
+use leaselock_io::transport::Transport;
+use leaselock_io::transport::error::{OnAbsence, RequestError};
+use leaselock_io::transport::transfers::Transfers;
 
 /// A write that may safely be sent any number of times.
 ///

@@ -22,12 +22,12 @@ use proto::types::backoff::Backoff;
 use proto::types::error::{Error, ErrorKind, Result};
 use proto::types::holder::Nonce;
 
-use crate::runtime::clock::BootTime;
 use crate::storage::check::verifier::Verifier;
-use crate::storage::transport::Transport;
-use crate::storage::transport::error::RequestError;
-use crate::storage::transport::transfers::Transfers;
 use crate::storage::write::attempt::ConditionalWrite;
+use leaselock_io::runtime::clock::BootTime;
+use leaselock_io::transport::Transport;
+use leaselock_io::transport::error::RequestError;
+use leaselock_io::transport::transfers::Transfers;
 
 /// What a read-back found in the store.
 pub(in crate::storage) enum Found<'a> {

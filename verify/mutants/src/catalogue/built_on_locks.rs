@@ -308,7 +308,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "reader-fails-at-first-error",
         mistake: "a single 503 raises the alarm",
         caught_by: Rust("it", "faults::readers::errors_at_any_request_change_no_answer"),
-        edits: &[replace("src/storage/transport/retry.rs", "!has_time", "true")],
+        edits: &[replace("crates/io/src/transport/retry.rs", "!has_time", "true")],
     },
     Mutant {
         name: "broken-listing-looks-complete",
@@ -317,7 +317,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "it",
             "faults::readers::long_listing_tolerates_an_outage_once_and_never_ends_early_in_silence",
         ),
-        edits: &[replace("src/storage/transport/mod.rs", "self.pages.can_repeat()", "true")],
+        edits: &[replace("crates/io/src/transport/mod.rs", "self.pages.can_repeat()", "true")],
     },
     Mutant {
         name: "shared-name-skips-in-silence",

@@ -15,7 +15,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
              no_secret_follows_a_redirect_of_a_store_or_of_a_credential_service",
         ),
         edits: &[replace(
-            "src/storage/cloud/http/clients.rs",
+            "crates/io/src/cloud/http/clients.rs",
             "redirect::Policy::none()",
             "redirect::Policy::default()",
         )],
@@ -25,7 +25,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "an error about a malformed key keeps the parser's text, which quotes the key",
         caught_by: Rust("cli", "credentials::malformed::google_key_is_not_quoted"),
         edits: &[replace(
-            "src/storage/cloud/build.rs",
+            "crates/io/src/cloud/build.rs",
             "diagnosis.explain(&error)",
             "diagnosis.explain(&error).caused_by(error)",
         )],
@@ -38,7 +38,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "test_endpoint_of_the_cli_plugin_is_refused_unless_the_url_names_a_server",
         ),
         edits: &[replace(
-            "src/storage/cloud/aws/location.rs",
+            "crates/io/src/cloud/aws/location.rs",
             "!agrees(theirs)",
             "!agrees(theirs) && false",
         )],
@@ -47,13 +47,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "upload-is-timed-like-a-record",
         mistake: "a large upload is begun again after the few seconds that a record may take",
         caught_by: Rust("it", "faults::slow_links::transfers_may_take_minutes"),
-        edits: &[replace("src/storage/transport/mod.rs", "is_large_upload(body.len())", "false")],
+        edits: &[replace("crates/io/src/transport/mod.rs", "is_large_upload(body.len())", "false")],
     },
     Mutant {
         name: "download-is-timed-like-a-record",
         mistake: "a large download is begun again although its bytes keep arriving",
         caught_by: Rust("it", "faults::slow_links::transfers_may_take_minutes"),
-        edits: &[replace("src/storage/transport/mod.rs", "meta.size > LARGE_DOWNLOAD", "false")],
+        edits: &[replace("crates/io/src/transport/mod.rs", "meta.size > LARGE_DOWNLOAD", "false")],
     },
     Mutant {
         name: "cancelled-upload-stays-queued",
@@ -71,18 +71,18 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "it",
             "faults::slow_links::cancelled_write_that_has_begun_is_still_repeated",
         ),
-        edits: &[replace("src/storage/transport/mod.rs", "transfers.on_write_begun()", "()")],
+        edits: &[replace("crates/io/src/transport/mod.rs", "transfers.on_write_begun()", "()")],
     },
     Mutant {
         name: "attempts-to-connect-pile-up",
         mistake: "the attempt of a request that has taken another connection never counts as late",
         caught_by: Unit(
-            "src/lib.rs",
-            "storage::cloud::http::late_connections::tests::\
+            "crates/io/src/lib.rs",
+            "cloud::http::late_connections::tests::\
              attempt_is_late_once_its_request_has_ended_and_still_fills_the_pool",
         ),
         edits: &[replace(
-            "src/storage/cloud/http/late_connections.rs",
+            "crates/io/src/cloud/http/late_connections.rs",
             "REQUEST.try_with(watch::Sender::subscribe).ok()",
             "None",
         )],
@@ -96,7 +96,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "stores::store_answers::redirect_from_an_address_that_has_worked_is_an_outage",
         ),
         edits: &[replace(
-            "src/storage/cloud/http/connector.rs",
+            "crates/io/src/cloud/http/connector.rs",
             "let is_passing = «responded_before»",
             "false",
         )],
@@ -111,7 +111,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
              missing_version_is_an_outage_only_if_the_store_has_sent_one_before",
         ),
         edits: &[replace(
-            "src/storage/transport/mod.rs",
+            "crates/io/src/transport/mod.rs",
             "self.has_read_object.load(Ordering::Relaxed)",
             "true",
         )],
@@ -124,7 +124,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "stores::store_answers::own_client_needs_the_code_for_a_missing_object_too",
         ),
         edits: &[replace(
-            "src/storage/transport/error_parsing.rs",
+            "crates/io/src/transport/error_parsing.rs",
             "Some(404) || «quotes_404»",
             "false",
         )],
@@ -134,7 +134,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "a gateway's 404 is believed because it has some error code",
         caught_by: Rust("it", "stores::store_answers::absence_needs_the_code_for_a_missing_object"),
         edits: &[replace(
-            "src/storage/transport/error_parsing.rs",
+            "crates/io/src/transport/error_parsing.rs",
             "ABSENCE_CODES.contains(&code)",
             "!code.is_empty()",
         )],
@@ -144,7 +144,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "a lock whose name quotes a 404 is never found absent in a store without HTTP",
         caught_by: Rust("it", "stores::store_answers::words_of_a_name_do_not_decide_an_absence"),
         edits: &[replace(
-            "src/storage/transport/error_parsing.rs",
+            "crates/io/src/transport/error_parsing.rs",
             "let quotes_404 = «is_http»",
             "true",
         )],

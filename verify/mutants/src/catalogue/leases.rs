@@ -10,7 +10,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "an event is emitted where it arises, so a slow subscriber delays renewals",
         caught_by: Rust("events", "lease_is_renewed_while_the_subscriber_is_blocked"),
         edits: &[replace(
-            "src/runtime/log_queue.rs",
+            "crates/io/src/runtime/log_queue.rs",
             "queue.events.lock().push_back(Box::new(emit))",
             "emit()",
         )],

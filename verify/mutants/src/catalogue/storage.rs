@@ -115,7 +115,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "no-store-clock-margin",
         mistake: "a contender trusts the store's clock to the second",
         caught_by: Simulation,
-        edits: &[replace("src/storage/time/store_clock.rs", "=> «DATE_MARGIN»,", "Duration::ZERO")],
+        edits: &[replace(
+            "crates/io/src/time/store_clock.rs",
+            "=> «DATE_MARGIN»,",
+            "Duration::ZERO",
+        )],
     },
     Mutant {
         name: "proxy-date-believed",
@@ -141,7 +145,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "a write counts as failed while its copy may still be applied",
         caught_by: Rust("it", "faults::hedging::write_has_only_failed_if_its_copy_has_too"),
         edits: &[replace(
-            "src/storage/transport/hedge.rs",
+            "crates/io/src/transport/hedge.rs",
             "copy.await.unwrap_or(result)",
             "drop(copy); result",
         )],

@@ -1,0 +1,491 @@
+//! The HTTP client for credential services, which also classifies their failures.
+//!
+//! When a fetch fails, the caller needs to know whether to retry or give up. The errors from
+//! `object_store` and `reqsign` don't reliably say which, but all of their requests pass through
+//! this client. So we record the [`Outcome`] of the last request, using the same rules for every
+//! cloud.
+//!
+//! The hard case is a service that doesn't respond. If the user or the platform configured the
+//! service, we know that it exists, so this is an outage. A VM's *metadata service* is different:
+//! we try its well-known address when nothing else is configured, and on a laptop there's nothing
+//! there. So a lack of response only counts as an outage if a setting names the metadata service's
+//! address, or if it has responded before. Otherwise we *probe* it, and give up after a few
+//! seconds. We also give up after a few seconds if the address refuses connections, even if a
+//! setting names it.
+//!
+//! Azure's metadata service returns 404 while it's being updated, but another cloud's service at
+//! the same address may always do so. So a 404 counts as an outage only if the service has issued a
+//! token before. Until then, we retry for a few seconds.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use http::{HeaderValue, Response, StatusCode};
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+};
+use proto::types::error::{Error, ErrorKind, chain, with_causes};
+
+use crate::cloud::http::certificates::SystemRoots;
+use crate::cloud::http::clients::{HttpClients, Route};
+use crate::cloud::http::options::CONNECT_TIMEOUT;
+use crate::cloud::http::{body, quoted_secrets};
+use crate::platform::{CONNECTION_REFUSED, UNKNOWN_HOST};
+use crate::runtime::clock::{Clock, TimedOut, timeout};
+use crate::runtime::mutex::Mutex;
+use crate::runtime::variables::Variables;
+use crate::transport::hints;
+
+/// How long to wait for a service that is known to exist before sending a copy of the request. This
+/// leaves time for the copy within the 30 seconds that an acquisition waits during an outage.
+const COPY_INTERVAL: Duration = Duration::from_secs(10);
+/// The connect timeout for a metadata service that may not exist. The service runs on the host, so
+/// this is ample. If there isn't one, packets to its address are often silently dropped.
+const PROBE_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The response timeout for a metadata service that may not exist. Some networks accept connections
+/// to any address, and the user should find out quickly that there are no credentials.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
+/// How many times to retry if the metadata service refuses the connection, and the pause before
+/// each retry. On Kubernetes, a pod may start before the agent that emulates its metadata service.
+const STARTUP_RETRIES: u32 = 8;
+const STARTUP_PAUSE: Duration = Duration::from_millis(500);
+/// How many times to retry a 404 from an Azure metadata service that hasn't issued a token yet, and
+/// the first pause, which doubles each time. Together the pauses are shorter than a request's usual
+/// timeout, so that even a single request can report that there are no credentials.
+const UPDATE_RETRIES: u32 = 5;
+const FIRST_UPDATE_PAUSE: Duration = Duration::from_millis(125);
+
+/// AWS STS error codes that indicate a transient failure, even though their status is 400.
+const TRANSIENT_CODES: [&str; 4] =
+    [">Throttling<", ">ThrottlingException<", ">RequestLimitExceeded<", ">IDPCommunicationError<"];
+
+/// The header that is present on every request for an Azure managed identity.
+const AZURE_METADATA: &str = "metadata";
+/// The header for the secret that Azure App Service and Functions require on token requests.
+const IDENTITY_SECRET: &str = "x-identity-header";
+
+/// The outcome of a request to a credential service.
+#[derive(Debug)]
+pub(super) enum Outcome {
+    /// The service is slow, busy or not up yet, so a later request may succeed.
+    Outage,
+    /// The service rejected the request with an explanation, which some sources omit from their
+    /// errors.
+    Refused { explanation: String },
+    /// The request wasn't sent, because its proxy or address is unusable, or because it would have
+    /// been unencrypted.
+    NotSent(Error),
+    /// A metadata service that may not exist accepted the connection, but didn't respond in time.
+    Silent,
+    /// The request succeeded, was rejected without an explanation, or couldn't connect to a
+    /// metadata service that may not exist.
+    Final,
+}
+
+/// Creates the HTTP clients that fetch one store's credentials. Clones share their observations.
+#[derive(Clone, Debug)]
+pub(in crate::cloud) struct CredentialConnector {
+    clock: Arc<dyn Clock>,
+    clients: HttpClients,
+    /// The store's `allow_http` setting.
+    allows_http: bool,
+    observed: Arc<Mutex<Observations>>,
+}
+
+#[derive(Debug, Default)]
+struct Observations {
+    last_outcome: Option<Outcome>,
+    metadata_service_is_named: bool,
+    metadata_service_has_responded: bool,
+    /// Shared by all requests, so that a host with no metadata service only waits once.
+    startup_retries: u32,
+    azure_has_issued_token: bool,
+    /// Also shared by all requests.
+    update_retries: u32,
+}
+
+impl Observations {
+    /// Counts a retry while the metadata service may be starting, and returns the pause before it.
+    /// Returns `None` if it's time to give up.
+    fn try_begin_startup_retry(&mut self) -> Option<Duration> {
+        if self.metadata_service_has_responded || self.startup_retries == STARTUP_RETRIES {
+            return None;
+        }
+        self.startup_retries += 1;
+        Some(STARTUP_PAUSE)
+    }
+
+    /// Like [`Self::try_begin_startup_retry`], after a 404 from Azure's metadata service.
+    fn try_begin_update_retry(&mut self) -> Option<Duration> {
+        // The cache retries an outage itself.
+        if self.azure_has_issued_token || self.update_retries == UPDATE_RETRIES {
+            return None;
+        }
+        let pause = FIRST_UPDATE_PAUSE * 2_u32.pow(self.update_retries);
+        self.update_retries += 1;
+        Some(pause)
+    }
+}
+
+impl CredentialConnector {
+    pub(in crate::cloud) fn new(
+        clock: Arc<dyn Clock>,
+        clients: HttpClients,
+        allows_http: bool,
+    ) -> Self {
+        Self { clock, clients, allows_http, observed: Arc::default() }
+    }
+
+    pub(in crate::cloud) fn clients(&self) -> &HttpClients {
+        &self.clients
+    }
+
+    /// Called when a setting names the metadata service's address. We then wait for the service
+    /// instead of probing it.
+    pub(in crate::cloud) fn on_metadata_service_named(&self) {
+        self.observed.lock().metadata_service_is_named = true;
+    }
+
+    /// Creates a client. Invalid `options` aren't reported until the first request.
+    pub(super) fn client(&self, options: ClientOptions) -> HttpClient {
+        HttpClient::new(CredentialClient { options, connector: self.clone() })
+    }
+
+    /// Takes the outcome of the most recent request. Returns `None` if there has been none since
+    /// the previous call.
+    pub(super) fn take_last_outcome(&self) -> Option<Outcome> {
+        self.observed.lock().last_outcome.take()
+    }
+}
+
+impl HttpConnector for CredentialConnector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(self.client(options.clone()))
+    }
+}
+
+#[derive(Debug)]
+struct CredentialClient {
+    options: ClientOptions,
+    connector: CredentialConnector,
+}
+
+#[async_trait]
+impl HttpService for CredentialClient {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let CredentialConnector { clock, clients, observed, .. } = &self.connector;
+        set_identity_secret(&mut request, clients.variables());
+        let is_azure = is_for_azure_metadata_service(&request);
+        loop {
+            let result = self.send(request.clone()).await;
+            let pause = match &result {
+                Ok(response) if response.status() == StatusCode::NOT_FOUND && is_azure => {
+                    observed.lock().try_begin_update_retry()
+                }
+                Err(error)
+                    if is_for_metadata_service(&request)
+                        && with_causes(error).contains(CONNECTION_REFUSED) =>
+                {
+                    observed.lock().try_begin_startup_retry()
+                }
+                _ => None,
+            };
+            let Some(pause) = pause else { return result };
+            clock.sleep_until(clock.now().boot.plus(pause)).await;
+        }
+    }
+}
+
+impl CredentialClient {
+    /// Sends the request, reads the whole response, and records the outcome.
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let observed = &self.connector.observed;
+        if let Err(error) = self.check_route(&request) {
+            observed.lock().last_outcome = Some(Outcome::NotSent(error.clone()));
+            return Err(HttpError::new(HttpErrorKind::Connect, error));
+        }
+
+        let is_metadata_service = is_for_metadata_service(&request);
+        let is_azure = is_for_azure_metadata_service(&request);
+        let may_be_absent = is_metadata_service && !observed.lock().metadata_service_has_responded;
+        let is_probe = may_be_absent && !observed.lock().metadata_service_is_named;
+        let client = self.client_for(&request, is_probe)?;
+        let result = if is_probe {
+            self.probe(&client, request).await
+        } else {
+            self.wait_for_response(&client, request).await
+        };
+
+        let mut observed = observed.lock();
+        observed.metadata_service_has_responded |= is_metadata_service && result.is_ok();
+        observed.azure_has_issued_token |=
+            is_azure && result.as_ref().is_ok_and(|response| response.status().is_success());
+        let is_known_azure = is_azure && observed.azure_has_issued_token;
+        observed.last_outcome = Some(match &result {
+            Ok(response) if response.status() == StatusCode::NOT_FOUND && is_known_azure => {
+                Outcome::Outage
+            }
+            Ok(response) => outcome_of(response.status(), response.body()),
+            Err(error) if is_probe && is_silence(error) => Outcome::Silent,
+            Err(error) if is_probe || body::is_too_large(error) => Outcome::Final,
+            Err(error) if may_be_absent && shows_absence(error) => Outcome::Final,
+            Err(_) => Outcome::Outage,
+        });
+        result.map(|response| response.map(Into::into))
+    }
+
+    /// Rejects a request that would bypass its proxy, or expose credentials on the network or in a
+    /// log.
+    fn check_route(&self, request: &HttpRequest) -> Result<(), Error> {
+        // The HTTP client doesn't send a URL's username and password to the service, but does write
+        // them to its trace log.
+        if request.uri().authority().is_some_and(|server| server.as_str().contains('@')) {
+            let message = "the endpoint of the credential service contains a username or password";
+            let hint = "remove them, because they are never sent";
+            return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(hint));
+        }
+        // Metadata services and container credential agents only support plain HTTP.
+        if is_direct(request) {
+            return Ok(());
+        }
+        if request.uri().scheme_str() == Some("http") && !self.connector.allows_http {
+            let error = hints::plain_http(&request.uri().to_string(), None);
+            return Err(
+                error.caused_by("the login at this credential service would not be encrypted")
+            );
+        }
+        self.connector.clients.proxy_for(&self.options, request.uri()).map(drop)
+    }
+
+    /// Creates a new client for one request, which is affordable because these requests are rare. A
+    /// new client can't hit a connection that a NAT has dropped, or use outdated certificates
+    /// (hazards H50, H51).
+    fn client_for(&self, request: &HttpRequest, is_probe: bool) -> Result<HttpClient, HttpError> {
+        // `check_route` has already checked for plain HTTP, with one rule for all sources.
+        let mut options = self.options.clone().with_allow_http(true);
+        if is_probe {
+            options = options.with_connect_timeout(PROBE_CONNECT_TIMEOUT);
+        } else if request.headers().contains_key(AZURE_METADATA) {
+            // `object_store` uses a one-second connect timeout for Azure managed identities, even
+            // when the service is known to exist.
+            options = options.with_connect_timeout(CONNECT_TIMEOUT);
+        }
+        let is_https = request.uri().scheme_str() == Some("https");
+        let roots = if is_https { SystemRoots::All } else { SystemRoots::None };
+        let route = Route { is_https, is_direct: is_direct(request), roots };
+        let client = self.connector.clients.make(&options, route);
+        client.map_err(|error| HttpError::new(HttpErrorKind::Connect, error))
+    }
+
+    /// Sends a request to a metadata service that may not exist, with a short timeout.
+    async fn probe(
+        &self,
+        client: &HttpClient,
+        request: HttpRequest,
+    ) -> Result<Response<Bytes>, HttpError> {
+        // Google's service is tried by name, then by IP address. If it already failed to respond,
+        // don't give it the full timeout again. If only the DNS lookup was too slow, we haven't
+        // reached the service yet, so it gets the full timeout.
+        let limit = match self.connector.observed.lock().last_outcome {
+            Some(Outcome::Silent) => PROBE_CONNECT_TIMEOUT,
+            _ => PROBE_TIMEOUT,
+        };
+        match timeout(&*self.connector.clock, limit, exchange(client, request)).await {
+            Ok(result) => result,
+            Err(timed_out) => Err(HttpError::new(HttpErrorKind::Timeout, timed_out)),
+        }
+    }
+
+    /// Sends a request to a service that is known to exist. Waits until there's a result, or until
+    /// the cache times out the whole fetch.
+    ///
+    /// We can't tell a lost request from a slow one, so we periodically send a copy while still
+    /// waiting for the earlier ones. If we cancelled and retried instead, a consistently slow
+    /// service would never succeed.
+    async fn wait_for_response(
+        &self,
+        client: &HttpClient,
+        request: HttpRequest,
+    ) -> Result<Response<Bytes>, HttpError> {
+        let mut in_flight = FuturesUnordered::new();
+        in_flight.push(exchange(client, request.clone()));
+        let mut has_warned = false;
+        loop {
+            let next = timeout(&*self.connector.clock, COPY_INTERVAL, in_flight.next()).await;
+            let Ok(Some(result)) = next else {
+                if !has_warned {
+                    let host = request.uri().host().unwrap_or_default();
+                    tracing::warn!(target: "leaselock::outage", "still waiting for the credential service {host}");
+                    has_warned = true;
+                }
+                in_flight.push(exchange(client, request.clone()));
+                continue;
+            };
+
+            // The service may reject a copy just because it's still busy with the original.
+            let is_clear = result.as_ref().is_ok_and(|response| {
+                !matches!(outcome_of(response.status(), response.body()), Outcome::Outage)
+            });
+            if is_clear || in_flight.is_empty() {
+                return result;
+            }
+        }
+    }
+}
+
+/// Sends a request once and reads the whole response. Redacts secrets from an error response,
+/// because its body may end up in an error message.
+async fn exchange(client: &HttpClient, request: HttpRequest) -> Result<Response<Bytes>, HttpError> {
+    let (head, body) = client.execute(request.clone()).await?.into_parts();
+    let mut body = body::read(body).await?;
+    if !head.status.is_success() {
+        let secrets = quoted_secrets::of_login(&request);
+        body = quoted_secrets::hide(&secrets, &String::from_utf8_lossy(&body)).into();
+    }
+    Ok(Response::from_parts(head, body))
+}
+
+/// Whether a probe timed out waiting for a response. If there's no service at all, connecting fails
+/// before that, with a different error.
+pub(in crate::cloud) fn is_silence(error: &(dyn std::error::Error + 'static)) -> bool {
+    chain(error).any(|cause| cause.is::<TimedOut>())
+}
+
+/// Whether the error shows that nothing is listening at the address. Users configure such an
+/// address on purpose to disable the metadata service.
+fn shows_absence(error: &HttpError) -> bool {
+    let text = with_causes(error);
+    text.contains(CONNECTION_REFUSED) || UNKNOWN_HOST.iter().any(|phrase| text.contains(phrase))
+}
+
+/// Whether the request must bypass all proxies.
+fn is_direct(request: &HttpRequest) -> bool {
+    is_for_metadata_service(request) || is_local(request.uri().host().unwrap_or_default())
+}
+
+/// Sets the secret on an Azure managed identity request from the store's `variables`. This replaces
+/// the one that `object_store` took from the process's environment.
+fn set_identity_secret(request: &mut HttpRequest, variables: &Variables) {
+    let headers = request.headers_mut();
+    headers.remove(IDENTITY_SECRET);
+    if headers.contains_key(AZURE_METADATA)
+        && let Some(Ok(secret)) = variables.get("IDENTITY_HEADER").map(HeaderValue::from_str)
+    {
+        headers.insert(IDENTITY_SECRET, secret);
+    }
+}
+
+fn outcome_of(status: StatusCode, body: &[u8]) -> Outcome {
+    if status.is_success() {
+        return Outcome::Final;
+    }
+    if status.is_redirection() {
+        let explanation = "the service redirects, and no secret is forwarded to another address";
+        return Outcome::Refused { explanation: explanation.to_owned() };
+    }
+    // Azure's metadata service returns 410 while it's being updated.
+    let text = String::from_utf8_lossy(body);
+    if matches!(status.as_u16(), 408 | 410 | 429 | 500..)
+        || TRANSIENT_CODES.iter().any(|code| text.contains(code))
+    {
+        return Outcome::Outage;
+    }
+
+    // OAuth uses `error_description`, and Google's other services use `error.message`.
+    let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+    match json["error_description"].as_str().or(json["error"]["message"].as_str()) {
+        Some(explanation) => Outcome::Refused { explanation: explanation.to_owned() },
+        None => Outcome::Final,
+    }
+}
+
+/// Whether the request is for a VM's metadata service. We go by its path and headers, because
+/// environment variables can point that service at any address.
+fn is_for_metadata_service(request: &HttpRequest) -> bool {
+    let path = request.uri().path();
+    let is_amazon = path.contains("/latest/api/token") || path.contains("/latest/meta-data/");
+    let is_google = request.headers().contains_key("metadata-flavor");
+    is_amazon || is_google || is_for_azure_metadata_service(request)
+}
+
+/// App Service and Functions use the same protocol as a VM, but they configure the service
+/// explicitly and add a secret.
+fn is_for_azure_metadata_service(request: &HttpRequest) -> bool {
+    let headers = request.headers();
+    headers.contains_key(AZURE_METADATA) && !headers.contains_key(IDENTITY_SECRET)
+}
+
+/// Whether `host` is only reachable from this machine or its local link, like the ECS and EKS
+/// credential agents. A proxy would fail to reach such a host, fetch its own credentials instead of
+/// ours, or get to see ours.
+fn is_local(host: &str) -> bool {
+    match host.trim_matches(['[', ']']).parse() {
+        Ok(IpAddr::V4(address)) => address.is_loopback() || address.is_link_local(),
+        Ok(IpAddr::V6(address)) => {
+            let is_amazons = address.segments().starts_with(&[0xfd00, 0xec2]);
+            address.is_loopback() || address.is_unicast_link_local() || is_amazons
+        }
+        Err(_) => host.eq_ignore_ascii_case("localhost"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use futures::future::BoxFuture;
+    use object_store::client::HttpRequestBody;
+
+    use super::*;
+    use crate::runtime::clock::{BootTime, ClockReading, WallTime};
+
+    /// A clock that never advances. Startup pauses are counted and end immediately, and timeouts
+    /// never fire.
+    #[derive(Debug, Default)]
+    struct PauseCounter {
+        pauses: Mutex<u32>,
+    }
+
+    impl Clock for PauseCounter {
+        fn now(&self) -> ClockReading {
+            ClockReading { boot: BootTime::new(Duration::ZERO), wall: WallTime::from_micros(0) }
+        }
+
+        fn sleep_until(&self, end: BootTime) -> BoxFuture<'static, ()> {
+            if end != BootTime::new(STARTUP_PAUSE) {
+                return std::future::pending().boxed();
+            }
+            *self.pauses.lock() += 1;
+            std::future::ready(()).boxed()
+        }
+    }
+
+    #[tokio::test]
+    async fn metadata_service_gets_time_to_start_but_only_once() {
+        let clock = Arc::new(PauseCounter::default());
+        let connector =
+            CredentialConnector::new(Arc::clone(&clock) as _, HttpClients::default(), false);
+        let client = connector.client(ClientOptions::new());
+
+        for _ in 0..2 {
+            let request = http::Request::get("http://127.0.0.1:1/latest/api/token");
+            client.execute(request.body(HttpRequestBody::empty()).unwrap()).await.unwrap_err();
+        }
+        assert_eq!(*clock.pauses.lock(), STARTUP_RETRIES);
+    }
+
+    #[test]
+    fn agents_of_containers_are_local_and_token_services_are_not() {
+        for host in ["169.254.170.2", "169.254.170.23", "[fd00:ec2::23]", "[::1]", "localhost"] {
+            assert!(is_local(host), "{host}");
+        }
+        for host in ["sts.amazonaws.com", "10.0.0.1", "[fd00:1::1]", "localhost.example"] {
+            assert!(!is_local(host), "{host}");
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Provides the `reqsign` crate with file access, command execution, HTTP and hash functions.
+//!
+//! `reqsign` implements the formats and protocols for AWS and Google authentication, but does no
+//! I/O of its own.
+
+use std::collections::HashMap;
+
+// `aws_lc_rs` and `ring` have the same interface. Use whichever one TLS already needs.
+#[cfg(not(feature = "ring"))]
+use aws_lc_rs::{digest, hmac};
+use bytes::Bytes;
+use object_store::client::{HttpClient, HttpError};
+use reqsign_core::crypto::CryptoProvider;
+use reqsign_core::time::Timestamp;
+use reqsign_core::{CommandExecute, CommandOutput, Context, FileRead, HttpSend, StaticEnv};
+#[cfg(feature = "ring")]
+use ring::{digest, hmac};
+
+use crate::cloud::credentials::client::CredentialConnector;
+use crate::cloud::credentials::reqsign_errors::own_error;
+use crate::cloud::credentials::{Expiry, program, secret_file, service_client};
+use crate::cloud::settings::Settings;
+use crate::config::redact::shown_program;
+use crate::runtime::variables::Variables;
+
+/// Creates the context that `reqsign` runs in. `reqsign` itself sees `shown` as its environment.
+/// The store's `variables` supply the home directory and the environment for child processes.
+pub(in crate::cloud) fn context(
+    variables: &Variables,
+    shown: HashMap<String, String>,
+    http: impl HttpSend,
+) -> Context {
+    Context::new()
+        .with_env(StaticEnv { home_dir: variables.home(), envs: shown })
+        .with_file_read(System)
+        .with_command_execute(Programs(variables.clone()))
+        .with_http_send(http)
+        .with_crypto(System)
+}
+
+/// Converts `variables` to strings. As with settings, values are trimmed, and empty ones count as
+/// unset. Otherwise `reqsign` would look for a file with an empty name.
+pub(in crate::cloud) fn environment(variables: &Variables) -> HashMap<String, String> {
+    let names = variables.iter().filter_map(|(name, _)| name.to_str());
+    names.filter_map(|name| Some((name.to_owned(), variables.get(name)?.to_owned()))).collect()
+}
+
+pub(in crate::cloud) fn expiry(end: Option<Timestamp>) -> Expiry {
+    end.map_or(Expiry::Never, |end| Expiry::At(end.as_system_time().into()))
+}
+
+/// Provides this host's files and hash functions.
+#[derive(Debug)]
+struct System;
+
+impl FileRead for System {
+    /// Reads a file for `reqsign`, such as a token file. This blocks on purpose: the files are
+    /// small, and it lets the request that started the fetch use the new keys immediately.
+    async fn file_read(&self, path: &str) -> reqsign_core::Result<Vec<u8>> {
+        secret_file::text_of(path.as_ref()).map(String::into_bytes).map_err(|error| {
+            let message = format!("the file {path} cannot be read");
+            own_error(message, Some(error.into()))
+        })
+    }
+}
+
+/// Runs programs with the given environment variables.
+#[derive(Debug)]
+struct Programs(Variables);
+
+impl CommandExecute for Programs {
+    /// Runs a program that prints credentials, such as a profile's `credential_process`. A non-zero
+    /// exit code isn't an error here, but is returned for the caller to check. If this future is
+    /// dropped, the program keeps running.
+    async fn command_execute<'a>(
+        &'a self,
+        program: &'a str,
+        args: &'a [&'a str],
+    ) -> reqsign_core::Result<CommandOutput> {
+        let mut command = self.0.command(program);
+        command.args(args);
+        let output = program::run(command).await.map_err(|error| {
+            let shown = shown_program(program);
+            let mut message = format!("the credential process {shown:?} cannot run: {error}");
+            if program.split_once('=').is_some_and(|(name, _)| !name.contains(['/', ' '])) {
+                message += "; to set an environment variable, write `env` before it";
+            }
+            own_error(message, None)
+        })?;
+        Ok(CommandOutput { status: output.status, stdout: output.stdout, stderr: output.stderr })
+    }
+}
+
+/// Sends requests to token services and metadata services on behalf of `reqsign`.
+#[derive(Debug)]
+pub(in crate::cloud) struct Http {
+    client: HttpClient,
+}
+
+impl Http {
+    pub(in crate::cloud) fn new<K>(
+        connector: &CredentialConnector,
+        settings: &Settings<K>,
+    ) -> Self {
+        Self { client: service_client(connector, settings) }
+    }
+}
+
+impl HttpSend for Http {
+    /// Sends the request once and reads the whole body. A status such as 403 isn't an error here,
+    /// since `reqsign` checks it. Our error message names only the host, which tells the user which
+    /// credential source is down.
+    async fn http_send(
+        &self,
+        request: http::Request<Bytes>,
+    ) -> reqsign_core::Result<http::Response<Bytes>> {
+        let host = request.uri().host().unwrap_or_default().to_owned();
+        let failed = |error: HttpError| {
+            let message = format!("no response from the credential service {host}");
+            own_error(message, Some(error.into()))
+        };
+
+        let response = self.client.execute(request.map(Into::into)).await.map_err(failed)?;
+        let (head, body) = response.into_parts();
+        Ok(http::Response::from_parts(head, body.bytes().await.map_err(failed)?))
+    }
+}
+
+/// Hash functions for signatures, and for the names of SSO cache files.
+impl CryptoProvider for System {
+    fn sha1(&self, input: &[u8]) -> reqsign_core::Result<[u8; 20]> {
+        to_array(digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, input).as_ref())
+    }
+
+    fn sha256(&self, input: &[u8]) -> reqsign_core::Result<[u8; 32]> {
+        to_array(digest::digest(&digest::SHA256, input).as_ref())
+    }
+
+    fn hmac_sha1(&self, key: &[u8], input: &[u8]) -> reqsign_core::Result<[u8; 20]> {
+        let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, key);
+        to_array(hmac::sign(&key, input).as_ref())
+    }
+
+    fn hmac_sha256(&self, key: &[u8], input: &[u8]) -> reqsign_core::Result<[u8; 32]> {
+        to_array(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), input).as_ref())
+    }
+}
+
+/// Converts a digest to the array that `reqsign` expects. Each algorithm has a fixed output length,
+/// so this shouldn't fail.
+fn to_array<const N: usize>(digest: &[u8]) -> reqsign_core::Result<[u8; N]> {
+    let failed = |_| reqsign_core::Error::unexpected("a digest has an unexpected length");
+    digest.try_into().map_err(failed)
+}

@@ -1,0 +1,101 @@
+//! Explains in our own words why one of `reqsign`'s credential providers failed.
+//!
+//! Its errors quote the files, responses and program output that it can't parse, and all of those
+//! hold secrets. So we use an error's text only to choose one of our sentences. The exceptions are
+//! our own errors, and the [`REFUSALS`].
+
+use proto::types::error::{Error, ErrorKind, chain, with_causes};
+
+use crate::cloud::credentials::diagnosis::json_fault;
+
+/// The beginnings of errors that pass on why a service or a program refused. We show these, because
+/// nothing else gives the reason. Our HTTP client has already redacted the responses.
+const REFUSALS: [&str; 7] = [
+    "ECS metadata endpoint returned unexpected status 4",
+    "ECS metadata service error",
+    "ECS task not authorized",
+    "IMDS access denied",
+    "IMDS server error",
+    "SSO endpoint returned status",
+    "executable credential source failed",
+];
+
+/// Maps a phrase in an error to our explanation. The first match wins.
+const EXPLANATIONS: &[(&str, &str)] = &[
+    // AWS
+    (
+        "invalid ECS authorization token",
+        "the token in AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE or AWS_CONTAINER_AUTHORIZATION_TOKEN \
+         has a line break or an unusual character",
+    ),
+    ("ECS credentials endpoint not found", "the address does not exist (status 404)"),
+    ("no IAM role attached", "the instance has no IAM role"),
+    ("instance metadata not found", "it has no role for this host (status 404)"),
+    ("not authorized to assume role", "the instance is not authorized to assume its role"),
+    ("IMDS credentials expired", "the instance's credentials have expired"),
+    ("SSO token cache not found", "there is no token in ~/.aws/sso/cache: run `aws sso login`"),
+    ("aws sso login", "the token in ~/.aws/sso/cache is expired or invalid: run `aws sso login`"),
+    (
+        "in SSO configuration",
+        "it needs sso_account_id, sso_role_name, sso_region and sso_start_url",
+    ),
+    ("SSO session", "its sso-session section is missing, or contradicts the profile"),
+    ("failed to fetch SSO credentials", "no response from the SSO portal"),
+    ("SSO token refresh", "the SSO service did not refresh the token"),
+    ("HOME directory not found", "HOME is not set"),
+    // Google
+    ("failed to parse credential file", "it is not a Google credentials file"),
+    ("ALLOW_EXECUTABLES", "to run its executable, set GOOGLE_EXTERNAL_ACCOUNT_ALLOW_EXECUTABLES=1"),
+    ("executable credential source timed out", "its executable timed out"),
+    ("executable response", "the output of its executable is expired or invalid"),
+    ("credential_source", "its credential_source is incomplete or invalid"),
+    ("template", "a ${NAME} in it is malformed, or names a variable that is not set"),
+    ("JSON missing token field", "the subject token's JSON lacks the subject_token_field_name"),
+    ("failed to parse JSON", "the subject token from its credential_source cannot be parsed"),
+    ("invalid UTF-8", "the subject token from its credential_source is not UTF-8"),
+    ("OIDC token loaded from", "the subject token from its credential_source is empty"),
+    ("subject-token request failed", "the URL in its credential_source returned no token"),
+    ("STS token exchange failed", "Google's STS refused the token exchange"),
+    ("service_account_impersonation", "its settings for impersonation are invalid"),
+    ("impersonat", "the service account cannot be impersonated"),
+    ("generateAccessToken request failed", "no response from the IAM Credentials service"),
+    ("IAM Credentials", "the IAM Credentials service returned no token"),
+    ("AWS ", "the AWS credentials or region for its credential_source cannot be obtained"),
+    // Both
+    ("failed to build", "an address or a header for the request is invalid"),
+    ("failed to parse", "the credential service's response cannot be parsed"),
+];
+
+/// Returns why a provider failed, without any of the input that it couldn't parse.
+pub(in crate::cloud) fn explain(error: &reqsign_core::Error) -> String {
+    if let Some(own) = chain(error).find(|cause| cause.is::<Error>()) {
+        return with_causes(own);
+    }
+    let message = error.to_string();
+    if REFUSALS.iter().any(|refusal| message.starts_with(refusal)) {
+        return message;
+    }
+
+    let known = EXPLANATIONS.iter().find(|(phrase, _)| message.contains(phrase));
+    let mut text = known.map_or("no usable credentials were returned", |(_, ours)| ours).to_owned();
+    if let Some(json) = chain(error).find_map(|cause| cause.downcast_ref()) {
+        text = format!("{text}: {}", json_fault(json));
+    }
+    let status = error.context().iter().find_map(|note| note.strip_prefix("http_status: "));
+    if let Some(status) = status.and_then(|text| text.get(..3)?.parse::<u16>().ok()) {
+        text = format!("{text} (status {status})");
+    }
+    text
+}
+
+/// Creates an error for `reqsign` to pass back to us, which [`explain`] then shows in full.
+pub(in crate::cloud) fn own_error(
+    message: String,
+    cause: Option<Box<dyn std::error::Error + Send + Sync>>,
+) -> reqsign_core::Error {
+    let mut own = Error::new(ErrorKind::MissingCredentials, message.clone());
+    if let Some(cause) = cause {
+        own = own.caused_by(cause);
+    }
+    reqsign_core::Error::unexpected(message).with_source(own)
+}

@@ -1,0 +1,146 @@
+//! Redacts a request's secrets from the error response to that request.
+//!
+//! A service, or a gateway in front of it, may echo the request in any format. Searching for known
+//! patterns wouldn't be enough: a token can look like anything, and Google's identity federation
+//! lets the user choose the header names. Instead, we search the response for the values that we
+//! sent.
+
+use std::cmp::Reverse;
+
+use http::header::AUTHORIZATION;
+use object_store::client::HttpRequest;
+use url::form_urlencoded;
+
+use crate::config::redact::{HIDDEN, is_secret, may_be_key};
+
+/// Headers that never carry credentials. Any other header might.
+const PUBLIC_HEADERS: [&str; 5] =
+    ["accept", "content-type", "host", "metadata-flavor", "x-amz-date"];
+
+/// Headers of a store request whose entire value is a secret.
+const SECRET_HEADERS: [&str; 4] = [
+    "x-amz-s3session-token",
+    "x-amz-security-token",
+    "x-amz-server-side-encryption-customer-key",
+    "x-ms-encryption-key",
+];
+/// Shorter tokens are dummy values for an emulator. They aren't redacted, because that could garble
+/// a phrase by which we recognise an error.
+const MIN_TOKEN_LEN: usize = 16;
+/// Distinguishes error codes from tokens. Store error codes are shorter than this, while cloud
+/// tokens are longer or contain punctuation.
+const MAX_CODE_LEN: usize = 64;
+
+/// Like [`hide`], but preserves the store's error code even if a secret contains it. We need the
+/// code to decide whether an object is absent (hazard H30) and whether to retry.
+pub(super) fn hide_around_code(secrets: &[String], body: &str) -> String {
+    if let Some((before, rest)) = body.split_once("<Code>")
+        && let Some((code, after)) = rest.split_once("</Code>")
+        && code.len() <= MAX_CODE_LEN
+        && code.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '.')
+    {
+        return format!("{}<Code>{code}</Code>{}", hide(secrets, before), hide(secrets, after));
+    }
+    hide(secrets, body)
+}
+
+/// Redacts `secrets` from `text`, regardless of how they were escaped.
+pub(in crate::cloud) fn hide(secrets: &[String], text: &str) -> String {
+    let mut pieces = Vec::new();
+    for secret in secrets {
+        // For a header value like `Basic SECRET`, the service may echo only the last word.
+        let last_word = secret.split_whitespace().next_back().unwrap_or_default();
+        for whole in [secret.trim(), last_word] {
+            if !is_ordinary_word(whole) {
+                pieces.push(whole.to_owned());
+                pieces.push(form_urlencoded::byte_serialize(whole.as_bytes()).collect());
+            }
+        }
+        // A key that was mistakenly set as the region ends up in a host name, in lowercase.
+        if may_be_key(secret) {
+            pieces.push(secret.to_lowercase());
+        }
+        // Formats escape punctuation differently, but they all leave letters and digits unchanged.
+        let parts = secret.split(|sign: char| !sign.is_ascii_alphanumeric());
+        pieces.extend(parts.filter(|part| looks_random(part)).map(str::to_owned));
+    }
+
+    // Replace the longest pieces first. If a substring of a longer piece went first, the rest of
+    // the longer piece would stay visible.
+    pieces.sort_by_key(|piece| Reverse(piece.len()));
+    let mut text = text.to_owned();
+    for piece in pieces {
+        text = text.replace(&piece, HIDDEN);
+    }
+    text
+}
+
+/// Returns the possible secrets in the headers, query and body of a request for credentials.
+pub(in crate::cloud) fn of_login(request: &HttpRequest) -> Vec<String> {
+    let mut secrets = Vec::new();
+    for (name, value) in request.headers() {
+        if !PUBLIC_HEADERS.contains(&name.as_str()) {
+            secrets.push(String::from_utf8_lossy(value.as_bytes()).into_owned());
+        }
+    }
+
+    let query = request.uri().query().unwrap_or_default();
+    let mut fields: Vec<_> = form_urlencoded::parse(query.as_bytes()).into_owned().collect();
+    let body = request.body().as_bytes().map_or(&[][..], |body| body);
+    if let Ok(serde_json::Value::Object(object)) = serde_json::from_slice(body) {
+        let texts = object.iter().filter_map(|(name, value)| Some((name, value.as_str()?)));
+        fields.extend(texts.map(|(name, text)| (name.clone(), text.to_owned())));
+    } else {
+        fields.extend(form_urlencoded::parse(body).into_owned());
+    }
+    // Leave the other fields visible. The role or client ID, for example, helps to explain the
+    // error.
+    for (name, value) in fields {
+        if (is_secret(&name) || name == "client_assertion") && !name.ends_with("_type") {
+            secrets.push(value);
+        }
+    }
+    secrets
+}
+
+/// Returns the secrets in a store request: tokens, the encryption key, the SAS signature, and any
+/// secret key that was put in the wrong setting.
+pub(super) fn of_store_request(request: &HttpRequest) -> Vec<String> {
+    let header = |name: &str| request.headers().get(name)?.to_str().ok();
+    let bearer = header(AUTHORIZATION.as_str()).and_then(|value| value.strip_prefix("Bearer "));
+    let in_headers = SECRET_HEADERS.into_iter().filter_map(header).chain(bearer);
+    let mut secrets: Vec<_> = in_headers.map(str::to_owned).collect();
+
+    let query = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
+    secrets.extend(query.filter(|(name, _)| name == "sig").map(|(_, value)| value.into_owned()));
+    secrets.retain(|secret| secret.len() >= MIN_TOKEN_LEN);
+
+    secrets.extend(in_credential_scope(request));
+    secrets
+}
+
+/// Returns the access key ID or region of an S3 request if it looks like a misplaced secret key.
+/// Stores echo both values when they reject them.
+fn in_credential_scope(request: &HttpRequest) -> Vec<String> {
+    let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+    let Some((_, rest)) = header.unwrap_or_default().split_once("Credential=") else {
+        return Vec::new();
+    };
+    // The format is ID/DATE/REGION/SERVICE/aws4_request. Split from the right, because a secret key
+    // used as the ID may contain slashes.
+    let scope = rest.split(',').next().unwrap_or_default();
+    scope.rsplitn(5, '/').filter(|part| may_be_key(part)).map(str::to_owned).collect()
+}
+
+/// Whether `text` is a common value like `0` or `true`. Redacting those would only garble the
+/// service's error message.
+fn is_ordinary_word(text: &str) -> bool {
+    text.len() < 4 || (text.len() < 8 && text.chars().all(|letter| letter.is_ascii_lowercase()))
+}
+
+/// Whether an alphanumeric string looks like part of a secret, rather than a word such as
+/// `Signature` in the `Authorization` header.
+fn looks_random(part: &str) -> bool {
+    let mut after_first = part.chars().skip(1);
+    part.len() >= 16 || (part.len() >= 4 && !after_first.all(|letter| letter.is_ascii_lowercase()))
+}

@@ -1,0 +1,17 @@
+//! Configuration common to all kinds of store. Provider-specific settings are in `cloud/`.
+//!
+//! Start reading at [`options`]. [`url_parts`] parses store URLs, and [`redact`] keeps secrets out
+//! of messages. `credentials.rs` has the public types for custom credential providers.
+//! [`text_file`] decodes the files that users write.
+
+pub mod credential_program;
+#[cfg(feature = "__http")]
+pub mod credentials;
+#[cfg(feature = "durations")]
+pub mod duration;
+pub mod options;
+#[cfg(feature = "aws-base")]
+pub mod paths;
+pub mod redact;
+pub mod text_file;
+pub mod url_parts;

@@ -1,0 +1,94 @@
+//! A queue of `tracing` events, for code that must not wait for the user's subscriber.
+//!
+//! A subscriber runs on the thread that emits the event, and may block, for example on a full pipe.
+//! On the library's thread, or under the mutex of a record or a lease, that would delay renewals
+//! (hazard H31). Such code [pushes](push) its events here, and a thread that does nothing else
+//! emits them in order.
+//!
+//! A caller [flushes](flush) the queue before it emits an event of its own, which keeps the order,
+//! and after a release, because the program may exit next.
+
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread::{self, Thread};
+
+use crate::runtime::mutex::Mutex;
+use crate::runtime::process_local::ProcessLocal;
+use crate::runtime::tasks::THREAD_NAME;
+
+/// The number of events that are queued or being emitted. It only lets [`flush`] return early, so
+/// it does no harm that a forked child may inherit too high a count.
+static UNFINISHED: AtomicUsize = AtomicUsize::new(0);
+
+static QUEUE: ProcessLocal<Queue> = ProcessLocal::new();
+
+type Emit = Box<dyn FnOnce() + Send>;
+
+#[derive(Default)]
+struct Queue {
+    events: Mutex<VecDeque<Emit>>,
+    /// Held by the thread that is emitting the events.
+    turn: Mutex<()>,
+    /// Started by the first event. If the system refuses, events wait for the next flush.
+    thread: OnceLock<Option<Thread>>,
+}
+
+impl Queue {
+    fn pop(&self) -> Option<Emit> {
+        self.events.lock().pop_front()
+    }
+}
+
+/// Has another thread call `emit`, after everything that was pushed earlier. Never blocks.
+pub fn push(emit: impl FnOnce() + Send + 'static) {
+    let queue = QUEUE.get_or_init(Queue::default);
+    UNFINISHED.fetch_add(1, Ordering::SeqCst);
+    queue.events.lock().push_back(Box::new(emit));
+    if let Some(thread) = queue.thread.get_or_init(start_thread) {
+        thread.unpark();
+    }
+}
+
+/// Blocks until the queued events have been emitted. Does nothing on the library's own thread.
+///
+/// The caller must not hold the mutex of a record or a lease.
+pub fn flush() {
+    if UNFINISHED.load(Ordering::SeqCst) == 0 || thread::current().name() == Some(THREAD_NAME) {
+        return;
+    }
+    let queue = QUEUE.get_or_init(Queue::default);
+    let _turn = queue.turn.lock();
+    while let Some(emit) = queue.pop() {
+        // The event may be another caller's, so don't pass on the subscriber's panic.
+        let _ = catch_unwind(AssertUnwindSafe(emit));
+        UNFINISHED.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+fn start_thread() -> Option<Thread> {
+    let started = thread::Builder::new().name("leaselock-log".to_owned()).spawn(|| {
+        loop {
+            flush();
+            thread::park();
+        }
+    });
+    started.ok().map(|handle| handle.thread().clone())
+}
+
+/// Like `tracing::event!`, but through the queue. The fields' values must implement `Display`.
+#[macro_export]
+macro_rules! log_later {
+    ($level:ident, $($field:ident = $value:expr,)* $message:literal) => {
+        if tracing::event_enabled!(tracing::Level::$level) {
+            $(let $field = $value.to_string();)*
+            let subscriber = tracing::dispatcher::get_default(tracing::Dispatch::clone);
+            $crate::runtime::log_queue::push(move || {
+                tracing::dispatcher::with_default(&subscriber, || {
+                    tracing::event!(parent: None, tracing::Level::$level, $($field = %$field,)* $message);
+                });
+            });
+        }
+    };
+}
