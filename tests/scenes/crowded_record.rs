@@ -87,7 +87,7 @@ async fn eight_busy_processes_are_never_told_that_the_semaphore_is_busy() {
 }
 
 /// Starved calls take priority tickets too, and must not crowd out a holder's. The TTLs are the
-/// shortest that docs/reference/bounds.md allows for each round trip.
+/// shortest that "Exact bounds" in docs/internals/protocol.md allows for each round trip.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn distant_holder_keeps_its_lease_beside_starved_processes() {

@@ -15,7 +15,7 @@ use crate::plan::items::ITEMS;
 
 const PROMISE: &str = "`inspect` is right once all is quiet";
 
-/// How far the times that a bucket reports can lag (docs/reference/bounds.md).
+/// How far the times that a bucket reports can lag (docs/internals/protocol.md).
 const CLOCK_LAG: Duration = Duration::from_secs(4);
 
 /// How long an expired lease or result may still look current, because the store's timestamps are

@@ -56,7 +56,7 @@ impl Checker {
         tracked.largest_limit = tracked.largest_limit.max(after.limit);
         let is_free = before.is_some_and(|before| before.holders.is_empty());
         // A forced break that found the lock free still empties the queue, even if a waiter
-        // acquires the lock first. See "Order of arrival" in docs/reference/bounds.md.
+        // acquires the lock first. See "Order of arrival" in docs/internals/protocol.md.
         let breaks_nobody = before
             .is_some_and(|before| before.holders == after.holders && before.breaks == after.breaks);
         if writer.operator && (is_free || breaks_nobody) {

@@ -142,8 +142,8 @@ impl Checker {
             vacancy.unaware.and_then(|id| tracked.acquisitions.get(&id)?.handoff.as_ref());
         let waiter = self.calls.iter().find(|call| {
             let host = &hosts[call.process];
-            // "Waits for a free lock" in docs/reference/bounds.md allows the next two delays. But a
-            // waiter must not postpone the store check until the lease has ended.
+            // "Waits for a free lock" in docs/internals/protocol.md allows the next two delays. But
+            // a waiter must not postpone the store check until the lease has ended.
             let is_checking = host.checks_until > since
                 && host.check_began.is_some_and(|began| began <= since + self.grace());
             let is_behind_guard = unaware.is_some_and(|handoff| call.group == Some(handoff.group));
@@ -219,7 +219,7 @@ impl Checker {
 
             // The owner may have given up the ticket but failed to delete or close it. The ticket
             // then delays other waiters until it expires. See "Order of arrival" in
-            // docs/reference/bounds.md.
+            // docs/internals/protocol.md.
             let renewal = self.tickets.last_renewal(id);
             let ttl = self.tickets.ttl(id);
             let has_left = self.tickets.is_over(id);

@@ -114,7 +114,7 @@ impl World {
         let host = &mut self.hosts[process];
         let writes = matches!(operation, Operation::Put { .. });
         // One process runs the store check, and the others wait for it by reading its claim. See
-        // "Waits for a free lock" in docs/reference/bounds.md.
+        // "Waits for a free lock" in docs/internals/protocol.md.
         if operation.is_check() || operation.key().ends_with(".leaselock/checking") {
             host.check_began.get_or_insert(self.now);
             host.checks_until = host.checks_until.max(self.now);
@@ -384,8 +384,8 @@ impl World {
             return None;
         }
         // A write that timed out doesn't count as won. The sender reads the record back, and if the
-        // record has changed again, it can't tell whether its write lost the race. See "Unequal
-        // latencies" in docs/reference/bounds.md.
+        // record has changed again, it can't tell whether its write lost the race. See "Distant
+        // processes" in docs/internals/protocol.md.
         if request.applied && request.route.plain && !sender.is_closed() {
             self.checker.write_won(process, request.operation.key());
         }

@@ -39,9 +39,9 @@ use crate::types::holder::HolderId;
 /// Leases yield to updates and acquisitions only if their TTL is long enough for this many writes.
 ///
 /// This is the number of round trips that a holder needs to be sure of keeping its lease on a busy
-/// record (`docs/reference/bounds.md`). Without this limit, holders with a TTL of 10 or 18 s lost
-/// their leases more often on a simulated throttling store, where pacing makes each write take a
-/// second.
+/// record ("Exact bounds" in `docs/internals/protocol.md`). Without this limit, holders with a TTL
+/// of 10 or 18 s lost their leases more often on a simulated throttling store, where pacing makes
+/// each write take a second.
 const MIN_WRITES_PER_TTL: u32 = 40;
 
 #[derive(Clone, Debug, Default)]
