@@ -4,6 +4,10 @@
 //! own record, because a holder that has lost its lease never writes there, and because that
 //! record's payload belongs to the user. The attempt's fencing token is stored with the text, to
 //! link it to an entry in the job's history.
+//!
+//! All versions must agree on the payload, `{"token": T, "text": "…"}`. A writer holds the lock,
+//! and never overwrites a payload with a larger token than its own. `{}` means that the text was
+//! erased.
 
 use std::fmt;
 use std::pin::pin;

@@ -23,6 +23,18 @@
 //! - An earlier read found it done.
 //! - This call's latest listing shows the same version as was listed at the time of that read.
 //! - Its retention can't have ended.
+//!
+//! A worker reads a record after listing it, and versions never recur. So if a current listing
+//! still shows the same version, that's the version that was read. This has three limits:
+//!
+//! - Digests have 64 bits, so a call that finds every segment changed has about a 10⁻¹⁴ chance of a
+//!   false match.
+//! - A summary expires as soon as either the worker's clock or the store's says so. If the store
+//!   doesn't report its time, a stale listing can therefore hide an expiry from a worker whose
+//!   clock is behind.
+//! - A read can be older than the preceding listing, as on MinIO after a crash. So a read doesn't
+//!   count as done if its `Last-Modified` is more than a second before the listed one. That check
+//!   can miss a `forget` less than two seconds after the success.
 
 use std::time::Duration;
 

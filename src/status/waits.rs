@@ -5,6 +5,10 @@
 //! `=jobs/JOB/=waiting/SLOT`, whose payload names the run and the wanted locks. It's a lease, so it
 //! also ends if the waiter is killed. No acquisition reads it.
 //!
+//! All versions must agree on the payload, `{"token": T, "locks": ["…"]}`. A reader reports a wait
+//! only while the wait record and the run with token T are both held, and the wanted lock has
+//! holders, none with the waiter's `host` and `pid`.
+//!
 //! Wait records are among the markers, so the listing that finds the jobs also shows which of them
 //! were written recently. A job that isn't waiting therefore costs no extra request.
 

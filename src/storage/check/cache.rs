@@ -15,7 +15,11 @@
 //!
 //! A reader trusts only the line that matches the origin of its own read. Otherwise, copying a
 //! bucket to a server that ignores conditions would carry the passing result along with it (hazard
-//! H52).
+//! H52). This has three limits:
+//!
+//! - A new server with the same origin goes unnoticed until the monthly recheck.
+//! - Behind a proxy that replaces the `Server` header, all servers have the same origin.
+//! - Anyone who can write to `.leaselock/` can forge a pass.
 //!
 //! If the server could be MinIO, a pass admits holders only if a second line for its origin says
 //! `minio-checked`, because not every version's check looks for a faulty [MinIO](super::minio).
@@ -299,7 +303,8 @@ pub(super) async fn update(
 /// An acknowledgement isn't enough, because this store's conditional writes aren't atomic. Suppose
 /// that another process is writing a pass. The store could test that write's condition, apply our
 /// write, and then apply the pass on top of it. So we wait for any such write to land, read the
-/// cache back, and write again if the proof is gone.
+/// cache back, and write again if the proof is gone. A pass that arrives even later could still
+/// overwrite it.
 pub(super) async fn save_proof(transport: &Transport, origin: &str, proof: &Proof) -> bool {
     let results = [proof.to_string()];
     let dialect = Dialect { bare_e_tags: proof.bare_e_tags(), ..Dialect::default() };

@@ -15,7 +15,8 @@
 //! the proof is deleted.
 //!
 //! This module never sleeps: users wrap `InMemory` in their tests, where a delay on a manual clock
-//! would never end. A failed request only means that later processes run the races.
+//! would never end. A failed request only means that later processes run the races. A proof is read
+//! back immediately, so a pass whose condition the store had already evaluated can overwrite it.
 
 use std::time::Duration;
 

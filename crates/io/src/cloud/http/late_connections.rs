@@ -31,6 +31,7 @@ use crate::runtime::clock::{self, BootTime, Clock};
 use crate::runtime::mutex::Mutex;
 
 /// The maximum number of attempts that may outlive their requests. Each can hold a file descriptor.
+/// Without a limit, a burst would exhaust them and delay a renewal's DNS lookup.
 const MAX_LATE_ATTEMPTS: usize = 16;
 /// How long an attempt may outlive its request. A waiter reports an outage after about this long.
 const LATE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
