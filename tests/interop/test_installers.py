@@ -1,4 +1,4 @@
-"""Installs the release packages using each method in docs/start/installation.md.
+"""Installs the release packages using each method in packaging/README.md and docs/start/installation.md.
 
 `./test packages` builds the packages, and puts uv, pipx, npm, Ruby, act and the container engines on PATH.
 """
@@ -29,11 +29,12 @@ PACKAGES = ROOT / "target/packages"
 VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 ARCHIVE = "leaselock-x86_64-unknown-linux-musl.tar.gz"
 ACTION = "OWNER/leaselock"
+PAGES = ["start/installation.md", "../packaging/README.md"]
 
 
 def block_with(text):
-    """Returns the page's code block that contains `text` and is marked as tested here. There must be exactly one."""
-    [code] = [block.code for block in blocks_tested_by(__file__, "start/installation.md") if text in block.code]
+    """Returns the pages' code block that contains `text` and is marked as tested here. There must be exactly one."""
+    [code] = [block.code for block in blocks_tested_by(__file__, *PAGES) if text in block.code]
     return code
 
 
@@ -339,6 +340,6 @@ class Action(Newcomer):
         self.assert_refused(self.workflow(releases=""), f"https://github.com/{ACTION}/releases/download/v{VERSION}/")
 
     def test_the_documents_name_this_version(self):
-        pages = [*(ROOT / "docs").rglob("*.md"), *(ROOT / "docs").rglob("*.yml")]
+        pages = [*(ROOT / "docs").rglob("*.md"), *(ROOT / "docs").rglob("*.yml"), ROOT / "packaging/README.md"]
         named = {version for page in pages for version in re.findall(f"{ACTION}@v(.*)", page.read_text())}
         self.assertEqual(named, {VERSION})
