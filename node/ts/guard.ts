@@ -55,6 +55,8 @@ export interface Guard {
   /**
    * Confirms with the store that the lock is still held, which proves that all earlier writes were made under the lock.
    *
+   * One of more than four readers or permit holders may not notice otherwise that the lock's record was deleted.
+   *
    * Rejects with a `LostError` if the lock isn't held. After any other error, it's unknown whether the lock is held.
    */
   readonly confirm: () => Promise<void>;

@@ -59,7 +59,14 @@ class Objects:
 
         Reads the object, passes its content to `change`, and writes the result.
         If another process wrote the object in between, the update is retried,
-        so `change` may be called several times.
+        so `change` may be called several times. It should have no side
+        effects.
+
+        Use a lock if the object changes more than a few times a second or
+        `change` is slow. A lock's waiters take turns, whereas with `update` a
+        continuous writer can starve another for seconds. Also, an object
+        remembers only 24 writes, so the call raises `Unconfirmed` if that many
+        other writes happen while `change` runs.
 
         **If one writer uses `update` on an object, all writers must, or a
         change can be applied twice.** `update` recognises its own write by the
@@ -83,7 +90,8 @@ class Objects:
         - `Conflict`: other processes kept changing the object before this call
           could write it.
         - `Unconfirmed`: the change may have been applied. Don't retry blindly,
-          or a counter could be incremented twice.
+          or a counter could be incremented twice. If that matters, store an id
+          with each change and have `change` check for it.
         """
         step = wait(self._handle().update(path))
         while isinstance(step, PausedUpdate):

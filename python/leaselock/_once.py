@@ -298,6 +298,10 @@ class Once:
         - `{order!s}` trusts `str(order)`.
         - `{url:escape}` applies `leaselock.escape`.
 
+        A `pathlib` path is formatted with forward slashes. A `str`, or a
+        conversion such as `{file!s}`, keeps its backslashes, so Windows and
+        Linux would use different names.
+
         Arguments that aren't in the key aren't compared between calls, unless
         the `fingerprint` function returns them. If the key uses none of the
         arguments and there's no fingerprint, decorating raises `TypeError`,

@@ -170,8 +170,13 @@ impl Objects {
     ///
     /// `change` receives the current content, or `None` if the object doesn't exist. It returns the
     /// new content, or `None` to write nothing. After a conflict, `change` is called again, with
-    /// exponential backoff, until the [`timeout`](Self::timeout) expires. Prefer a lock if the
-    /// object changes more than a few times a second, or if `change` is slow.
+    /// exponential backoff, until the [`timeout`](Self::timeout) expires, so it should have no side
+    /// effects.
+    ///
+    /// Prefer a lock if the object changes more than a few times a second, or if `change` is slow.
+    /// A lock's waiters take turns, whereas with `update` a continuous writer can starve another
+    /// for seconds. Also, an object remembers only 24 writes, so the call fails with `Unconfirmed`
+    /// if that many other writes happen while `change` runs.
     ///
     /// Returns the new content if it was written.
     ///
@@ -189,7 +194,9 @@ impl Objects {
     ///   is written in that case.
     /// - [`Conflict`](ErrorKind::Conflict): other writers kept getting there first until the
     ///   timeout expired.
-    /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the change may have been written.
+    /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the change may have been written, so calling
+    ///   again could apply it twice. If that matters, store an id with each change and have
+    ///   `change` check for it.
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the content is not JSON, and this store
     ///   needs [padding](Objects#additions-to-your-objects).
     /// - [`InvalidName`](ErrorKind::InvalidName): the [path](Objects#paths) is invalid or belongs
@@ -233,6 +240,10 @@ impl Objects {
     }
 
     /// Writes an object that must not exist yet, such as an immutable data file with a unique name.
+    ///
+    /// If writers race for one name, such as a table's next numbered commit, never delete an object
+    /// that a slow writer might still try to create. Its call would succeed, although readers have
+    /// moved past that name.
     ///
     /// This costs one write and needs no lock. If the write is applied but its response is lost,
     /// the call recognises its own write and succeeds.

@@ -294,6 +294,9 @@ impl LockGuard {
     /// This makes one conditional read of the lock's record. If the lock is held under a ticket, it
     /// also reads the ticket's record.
     ///
+    /// One of more than four readers or permit holders may not notice otherwise that the record was
+    /// deleted. See [`confirm_at_each_renewal`](Self::confirm_at_each_renewal).
+    ///
     /// The proof relies on read-after-write consistency. Every store that can hold a lock provides
     /// that, but a cache in front of the store may not.
     ///
