@@ -1,4 +1,4 @@
-//! The report job from the tutorial in `docs/start/rust.md`.
+//! A job that runs under a lock. Kill a `--slow` one, and watch the next take over.
 //!
 //! Set `LEASELOCK_STORE`, and run with `cargo run --example report -- [--slow] [--no-wait]`.
 
