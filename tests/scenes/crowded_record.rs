@@ -59,7 +59,6 @@ fn percent_served(calls: &Calls) -> usize {
     calls.iter().filter(|(error, _)| error.is_none()).count() * 100 / calls.len()
 }
 
-/// docs/operate/crowds.md reports this figure.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn three_busy_processes_get_their_permits_without_waiting() {
