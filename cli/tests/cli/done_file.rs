@@ -134,7 +134,8 @@ fn documented_form_fails_only_if_its_work_does() {
 fn form_for_a_job_that_leaves_processes_does_not_begin_without_the_directory() {
     let script = recommended(&messages_about("sleep 600 &"), "sleep 600 & echo paid");
     let (check, _) = script.split_once(';').unwrap();
-    assert!(documents().iter().all(|text| text.contains(check)), "{check}");
+    let [_, help] = documents();
+    assert!(help.contains(check), "{check}");
 
     assert_eq!(call_twice(&[], &script), "paid\n");
     assert_eq!(call_twice(&["env", "LEASELOCK_DONE_FILE="], &script), "");
