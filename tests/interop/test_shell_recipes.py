@@ -456,7 +456,7 @@ def test_runbook_breaks_only_the_job_that_was_seen(site):
     expect(ends, ["interrupted", "broken"], "the history")
 
 
-[DAYS_IN_ORDER] = (block.code for block in blocks_tested_by(__file__, "tools/each.md"))
+[DAYS_IN_ORDER] = (block.code for block in blocks_tested_by(__file__, "tools/once.md"))
 
 
 def test_days_keep_their_order_after_a_failure(site):
@@ -481,7 +481,7 @@ def test_days_keep_their_order_behind_one_that_hangs(site):
 
 
 def test_one_token_breaks_a_quorum_lock_and_spares_its_successor(site):
-    """Tests the runbook in tools/quorums.md.
+    """Tests the runbook in tools/more-locks.md.
 
     The holder stops and a successor takes over before the operator reaches the last store.
     """
