@@ -208,7 +208,7 @@ runtimes() {
     # The package versions are pinned in the pages. Install in a subshell, so that the tests keep their own Python.
     # shellcheck disable=SC2046 # The output is a list.
     (from_pypi runtimes aws-durable-execution-sdk-python-testing==1.4.0 \
-        $(sed -n 's/^# pip install //p' docs/tasks/functions.md docs/tools/detached-leases.md | sort -u))
+        $(sed -n 's/^# pip install //p' docs/tasks/functions.md docs/recipes/durable_function.py | sort -u))
     (
         from_conda temporal temporalio-cli==1.7.0
         # Run serially. Spark and Ray each saturate two cores at startup, which would make other tests lose their

@@ -26,8 +26,9 @@ from markdown_blocks import blocks_tested_by
 from checks import LEASELOCK, ROOT, changed, expect, lines, wait_for
 from two_hosts import ENDPOINT, MINIO, TwoHosts
 
-PAGES = ["tasks/functions.md", "tools/detached-leases.md", "tools/each.md"]
+PAGES = ["tasks/functions.md", "tools/each.md"]
 EXAMPLES = {block.heading: block.code for block in blocks_tested_by(__file__, *PAGES)}
+EXAMPLES["Durable"] = (ROOT / "docs/recipes/durable_function.py").read_text()
 
 SHOP = '''
 import time
@@ -395,7 +396,7 @@ ACQUIRE_ANEW = """
 
 
 class TestDurable(Runtime):
-    title, lock = "Retried steps in Step Functions and durable functions", "deploy/production"
+    title, lock = "Durable", "deploy/production"
 
     def prepare(self):
         super().prepare()
