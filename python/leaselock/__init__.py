@@ -127,7 +127,10 @@ def open(  # noqa: A001 (leaselock.open)
       `region="eu-central-1"`, `profile="prod"` or `allow_http=True`.
     - `credential_provider`: a function that returns fresh credentials, such as
       `boto3.Session().get_credentials`. You can also pass a provider written
-      for polars or obstore, which returns a mapping.
+      for polars or obstore, which returns a mapping. Wrap Azure's
+      `DefaultAzureCredential()` in a function that calls
+      `get_token("https://storage.azure.com/.default")` and returns
+      `{"token": result.token, "expires_at": result.expires_on}`.
     - `prefix`: a path to append to the URL.
     - `create`: for a `file://` URL, create the directory if it's missing. Never
       use this with a network share: if the share isn't mounted, each host would

@@ -151,7 +151,9 @@ class Guard(Leased):
         The previous holder may have left its work half done if `ended` is
         "failed" or "interrupted" (see `mark_failed`), "expired" (it stopped
         renewing) or "broken" (someone took the lock away). `reason` has
-        details, such as an exception's class.
+        details, such as an exception's class. A hold that lasts until the
+        interpreter exits is "interrupted", or "failed" after an uncaught
+        exception.
 
         A writer is told about the last writer, whichever readers came in
         between. A reader or a holder of permits is told only about the last

@@ -67,6 +67,19 @@ class Lock:
         def nightly(day): ...
 
     In asyncio, use `async with`.
+
+    Each hold belongs to the thread, task or greenlet that acquired it or
+    entered its guard:
+    - A generator can release on any thread, so it works as a FastAPI
+      dependency. Yield the guard, because only the generator owns the hold. The
+      same goes for `@contextmanager`.
+    - With a semaphore or read lock, give an `ExitStack` the guard:
+      `stack.enter_context(lock.acquire())`. Otherwise, closing the stack out of
+      order or elsewhere may release another block's hold.
+
+    A `with` block releases its lock no matter when Ctrl-C arrives, unless
+    Python itself skips `__exit__`. Python 3.14 can do that at the very start of
+    a block, even for a `threading.Lock`.
     """
 
     __slots__ = ("__weakref__", "_factory", "_guards", "_spec")
@@ -139,9 +152,11 @@ class Lock:
         These deadlocks aren't detected:
         - Waiting for a lock that you got from a plain `acquire`.
         - Waiting in another thread or task.
+        - Waiting for a lock that a suspended generator holds, as with
+          `@contextmanager`.
         - Waiting for permits that fit within the limit but never become
-          available, because their holders are waiting too or an earlier waiter
-          needs yours.
+          available, because their holders are waiting too, an earlier waiter
+          needs yours, or the limit has since been lowered.
         """
         acquisition = self._acquire(blocking, timeout)
         try:

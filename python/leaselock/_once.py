@@ -177,7 +177,10 @@ class Once:
         `TypeError` and doesn't count as done. With the `encode` option, a
         generator or other lazy iterator is instead consumed as part of the
         work. Nor is work done if a guard told it to stop (see `Guard.is_held`),
-        or if it calls `sys.exit`, whose code 0 then becomes 1.
+        or if it calls `sys.exit`, whose code 0 then becomes 1. The code stays 0
+        after `os._exit(0)`, if the work runs on a thread that you started or
+        follows `start` without a `with` block, or if under asyncio a signal
+        handler or a task started by the work exits.
 
         Execution is at-least-once, as long as a caller retries: if this process
         dies after the work but before the success is recorded, the next caller
@@ -314,6 +317,10 @@ class Once:
         Put this decorator below any decorator that registers the function. Put
         it above any that checks the function's types, or that commits, saves or
         flushes afterwards.
+
+        leaselock can't detect an argument that gets pushed into `*args`. If a
+        decorator adds an argument to such a function, use `run` or a `with`
+        block instead.
 
         A decorator below this one must not add or move arguments, or the key
         would be built from the wrong values. As a precaution, if that decorator

@@ -156,6 +156,11 @@ class Run(Leased):
 
         It increases with each unsuccessful attempt, and resets after a success
         or `Once.forget`.
+
+        If the receiver can't detect duplicates, but you can ask it whether the
+        work happened, ask first whenever this is above 1. Don't rely on
+        `previous`, which describes only the last attempt. A duplicate is still
+        possible, because an earlier request may arrive after you ask.
         """
         return self._handle.attempt
 

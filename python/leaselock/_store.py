@@ -48,7 +48,20 @@ WHOLE_STORE = WholeStore()
 class Store(BaseStore):
     """A place to keep locks: a prefix in a bucket, or a directory.
 
-    A store can be used from threads, asyncio and forked child processes.
+    A store can be used from threads, asyncio and forked child processes. An
+    in-memory store starts empty in each child, and can't be pickled or copied.
+
+    At exit, leaselock waits up to 5 seconds for the store to release its locks,
+    or 30 to record a `once` success. If recording times out, it prints the key
+    to standard error. Before Python 3.12, exiting can crash if a daemon thread
+    is in a `__del__` that the garbage collector started during a leaselock
+    call.
+
+    Python 3.12.0 to 3.12.2 can't start threads once the main thread has ended,
+    so callbacks then run one at a time. If you first import leaselock that
+    late, `on_lost` raises `RuntimeError`, and a `credential_provider` is only
+    called while you're waiting for leaselock, so a long block can lose its
+    lease.
     """
 
     __slots__ = ()
