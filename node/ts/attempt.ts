@@ -34,7 +34,13 @@ export interface Run extends Guard {
    * "billing@1799146800".
    */
   readonly key: string;
-  /** The attempt number: 1 plus the number of unsuccessful attempts since the key's last success. */
+  /**
+   * The attempt number: 1 plus the number of unsuccessful attempts since the key's last success.
+   *
+   * If the receiver can't detect duplicates, but you can ask it whether the work happened, ask first whenever this is
+   * above 1. Don't rely on `previous`, which describes only the last attempt. A duplicate is still possible, because an
+   * earlier request may arrive after you ask.
+   */
   readonly attempt: number;
   /** The period this run belongs to, or null if the work doesn't come from `oncePer`. */
   readonly period: Period | null;

@@ -32,8 +32,8 @@ export interface LockParts {
  *
  * - the lock is held through a guard from `acquire`;
  * - the wait is in another thread;
- * - the permits fit within the limit but never become available, because their holders are also waiting or an earlier
- *   waiter needs yours.
+ * - the permits fit within the limit but never become available, because their holders are also waiting, an earlier
+ *   waiter needs yours, or the limit has since been lowered.
  */
 export class Lock {
   /** The lock's name. For `lockAll`, a comma-separated list of the names. */
