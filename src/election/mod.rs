@@ -274,6 +274,10 @@ impl Election {
     /// requires tokio's `signal` feature. The process can exit as soon as this returns, and the
     /// next candidate doesn't have to wait for the TTL.
     ///
+    /// In synchronous code, call `block_on(election.lead_until(stop, …))`, where `stop` is a
+    /// oneshot receiver. Sleep between steps with `store.sleep(…).await?`, because work that never
+    /// awaits never sees the stop signal.
+    ///
     /// ```
     /// use std::time::Duration;
     ///
@@ -404,6 +408,9 @@ impl Election {
     /// A candidate is unhealthy while it has a [`Leadership`] whose lease is at risk or lost. It's
     /// healthy if it has never led or has dropped its lost leadership, since a restart wouldn't
     /// help.
+    ///
+    /// A short outage can put the lease at risk, so restart the process only after several failed
+    /// probes.
     pub fn health(&self) -> CandidateHealth {
         self.terms.health()
     }

@@ -397,6 +397,10 @@ impl LockGuard {
     /// This is one more than the number of unsuccessful attempts since the last success or
     /// [`forget`](crate::once::Once::forget). For all other locks it's 1.
     ///
+    /// If the receiver can't detect duplicates, but you can ask it whether the work happened, ask
+    /// first whenever this is above 1. Don't rely on `previous`, which describes only the last
+    /// attempt. A duplicate is still possible, because an earlier request may arrive after you ask.
+    ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> leaselock::Result<()> {

@@ -117,7 +117,8 @@ impl Lock {
     /// - The caller holds a bare guard, outside `with` or `run`.
     /// - The call is made in a spawned task.
     /// - The requested permits fit within the limit but never become available, because their
-    ///   holders are also waiting or an earlier waiter needs the permits that you hold.
+    ///   holders are also waiting, an earlier waiter needs the permits that you hold, or the limit
+    ///   has since been lowered.
     ///
     /// # Cancel safety
     /// Cancel safe. If the future is dropped during a write, the write completes in the background

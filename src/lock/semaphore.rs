@@ -42,6 +42,10 @@ use crate::lock::methods::timeout_method;
 /// process instead renews its *ticket*, the small object that held its place in the queue, and
 /// releases by deleting it.
 ///
+/// To reduce contention for the record, give each process its own semaphore, with its own name and
+/// a share of the limit. Nothing then enforces the total, so old and new processes exceed it while
+/// they overlap during a deployment.
+///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> leaselock::Result<()> {
