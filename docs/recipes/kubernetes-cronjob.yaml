@@ -1,3 +1,12 @@
+# Runs a nightly job once, even if several clusters have this CronJob. It needs an image that contains leaselock (see
+# docs/start/installation.md). We haven't run it in a cluster.
+#
+# - If leaselock reaches the store through a sidecar proxy, your program must not stop that proxy, as jobs under Istio
+#   often do with /quitquitquit. leaselock records the success after your program exits, so without the proxy, every
+#   retry repeats the work. Run the proxy as a native sidecar, or stop it only after leaselock has exited. The same goes
+#   for a VPN or tunnel.
+# - An OOM kill or eviction leaves the period unfinished, so the next pod restarts the work from the beginning, provided
+#   the Job's backoffLimit allows another pod.
 apiVersion: batch/v1
 kind: CronJob
 metadata:

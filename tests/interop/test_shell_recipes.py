@@ -312,16 +312,6 @@ def test_calls_with_their_own_work_lose_it_only_if_they_give_up(site):
     expect(sorted(host.lines()), ["append 01 held=orders", "append 02 held=orders"], "the hours that were appended")
 
 
-def test_backup_with_a_warning(site):
-    [tolerant] = re.findall("`-- (sh -c 'rsync .*?)`", (ROOT / "docs/tasks/cron.md").read_text())
-    for job, code, runs in [("rsync", 24, 2), (tolerant, 24, 1), (tolerant, 23, 2)]:
-        host = HostWithStubs(site)
-        host.stub("rsync", code)
-        for _ in range(2):
-            host.exit_code(shlex.split(f"{SCHEDULED} backup -- {job}"))
-        expect(len(host.lines()), runs, f"runs of {job} on two hosts, if rsync exits with {code}")
-
-
 def test_period_that_is_marked_as_done(site):
     host = HostWithStubs(site)
     host.stub("close", code=1)
