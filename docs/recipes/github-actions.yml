@@ -1,4 +1,7 @@
-# .github/workflows/deploy.yml
+# .github/workflows/deploy.yml. Fill in your store, copy unless-superseded into your repository, and make it executable.
+#
+# - Instead of using stored access keys, a job can authenticate with OIDC (see docs/reference/credentials.md).
+# - Don't add --keep-stderr, because it would store the output before GitHub has masked any secrets.
 name: deploy
 on:
   push:

@@ -1,4 +1,8 @@
 # .gitlab-ci.yml. The image needs leaselock and git.
+# Fill in your store, copy unless-superseded into your repository, and make it executable.
+#
+# - Instead of using stored access keys, a job can authenticate with OIDC (see docs/reference/credentials.md).
+# - Don't add --keep-stderr, because it would store the output before GitLab has masked any secrets.
 variables:
   LEASELOCK_STORE: s3://BUCKET/PREFIX
 
