@@ -18,6 +18,9 @@ Three mechanisms work together:
 
 On AWS, attach `holder.json` from `docs/policies/` twice: for the names below `payments/`, and for those below `users/`.
 
+If you also have scheduled jobs, put payments in a separate store alongside theirs, such as `s3://my-bucket/payments`.
+Without a prefix argument, `leaselock ls` and `leaselock history --since` list every record in a store.
+
 These tests run this file:
 
 - `python/tests/test_payment_service.py`: on MinIO, with duplicates, deployments, kills and outages.
