@@ -20,14 +20,13 @@ import signal
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
-import psutil
 import pytest
 import yaml
 from markdown_blocks import blocks_of, blocks_tested_by
 from transcripts import commands_of
 
 from checks import LEASELOCK, ROOT, changed, expect, lines, wait_for
-from host import Host, lives
+from host import Host
 
 RECIPES = ROOT / "docs/recipes"
 BUCKET = "s3://BUCKET/PREFIX"
@@ -337,9 +336,7 @@ def test_pause_that_has_run_out(site, has_job_run):
     expect(host.exit_code(pause), 0, "the next pause after it")
 
 
-FLOCK_CALL, FLOCK_IN_SCRIPT, FLOCK_WITH_DAEMON = (
-    block.code for block in blocks_tested_by(__file__, "tasks/from-filelock.md")
-)
+FLOCK_CALL, FLOCK_IN_SCRIPT = (block.code for block in blocks_tested_by(__file__, "tasks/migrating.md"))
 
 
 def test_script_that_locks_itself(site):
@@ -367,7 +364,7 @@ def test_replacement_for_flock_under_cron_or_sudo(site, line):
 
 @pytest.mark.parametrize("shell", ["dash", "bash"])
 def test_replacement_for_flock_waits_for_background_work_and_keeps_a_failure(site, shell):
-    [trap] = re.findall("`(trap .*?)`", (ROOT / "docs/tasks/from-filelock.md").read_text())
+    [trap] = re.findall("`(trap .*?)`", (ROOT / "docs/tasks/migrating.md").read_text())
     call = shlex.split(changed(FLOCK_CALL, " -- ", f" --kill-grace 1s -- {shell} "))
     work = "(sleep 3; echo finished >>ledger) &\nsh -c 'exit 3'"
     for script, expected in [
@@ -382,36 +379,6 @@ def test_replacement_for_flock_waits_for_background_work_and_keeps_a_failure(sit
         host = HostWithStubs(site)
         host.script("report.sh", script)
         expect((host.exit_code(call), host.lines()), expected, f"the exit code and the work of {script!r}")
-
-
-@pytest.mark.parametrize("shell", ["dash", "bash"])
-@pytest.mark.parametrize("code", [0, 3])
-def test_replacement_for_flock_leaves_a_daemon_running(site, shell, code):
-    for script, daemon_stays in [(FLOCK_WITH_DAEMON, True), ("leaselock run restart -- ./restart.sh", False)]:
-        host = HostWithStubs(site)
-        host.script(
-            "restart.sh",
-            f"""leaselock show restart --json | jq -r .state >>ledger
-            setsid sh -c 'echo $$ >daemon.pid; exec sleep 600' &
-            until [ -s daemon.pid ]; do sleep 0.1; done
-            exit {code}""",
-        )
-        expect(host.exit_code([shell, "-c", script]), code, "the exit code")
-        expect((host.lines(), host.state("restart")), (["held"], "free"), "the lock during and after the script")
-        [pid] = lines(host.folder / "daemon.pid")
-        is_running = psutil.pid_exists(int(pid)) and lives(psutil.Process(int(pid)))
-        expect(is_running, daemon_stays, f"whether the daemon outlives {script}")
-
-
-@pytest.mark.parametrize("shell", ["dash", "bash"])
-def test_replacement_for_flock_with_a_daemon_spares_another_holder(site, shell):
-    host = HostWithStubs(site)
-    host.stub("restart.sh")
-    call = [shell, "-c", FLOCK_WITH_DAEMON]
-    with host.held("restart"):
-        expect(host.exit_code(call), 1, "the exit code beside a holder")
-        expect(host.exit_code(["env", "-u", "LEASELOCK_STORE", *call]), WRONG_SETTING, "the same without the store")
-        expect((host.lines(), host.state("restart")), ([], "held"), "the work and the holder's lock")
 
 
 def test_steps_of_a_second_run_leave_the_first_its_lease(site):

@@ -9,7 +9,7 @@ use crate::output::exit::{self, CliError};
 use crate::output::format;
 
 const HINT: &str = "instead of flock, write `leaselock run NAME -- CMD`; \
-                    docs/tasks/from-filelock.md translates its options";
+                    docs/tasks/migrating.md translates its options";
 
 /// Arguments that are common in `flock` command lines, but that leaselock doesn't accept.
 const FLOCK_WORDS: [&str; 6] = ["flock", "-x", "-xn", "-nx", "--nb", "--nonblock"];

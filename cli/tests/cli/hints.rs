@@ -68,7 +68,7 @@ fn unknown_option_gets_a_tip_only_for_a_slip() {
 #[test]
 fn line_for_flock_leads_to_its_page() {
     let sandbox = Sandbox::new();
-    let page = "docs/tasks/from-filelock.md";
+    let page = "docs/tasks/migrating.md";
     assert!(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page).exists());
 
     for line in [
