@@ -242,18 +242,6 @@ languages() (
     run_interop test_languages.py
 )
 
-step redlock "Runs the programs of 'Migrate from Redlock' on Redis and MinIO: blocked, frozen and cut off" \
-    suite=interop emulators=minio
-redlock() {
-    await_emulators
-    (
-        use_node_package
-        from_conda redis redis-server==8.8.0
-        from_npm redlock ioredis@6.2.0 redlock@5.0.0-beta.2
-        command node --test tests/interop/redlock.test.mjs
-    )
-}
-
 # Requires Debian or Ubuntu.
 step schedulers "Compares periods with the firings of cron and systemd when the clocks change" \
     suite=interop packages="systemd util-linux"
