@@ -32,6 +32,38 @@
 //!   minute or hour begins with `*`, or if it is a duration of less than a day. A fixed time such
 //!   as `30 2 * * *` starts only one period, so the job doesn't run twice even if the scheduler
 //!   fires twice.
+//!
+//! Several missing times share one period. If your scheduler skips a firing, the next run reports a
+//! missed period. We test these rules only against Debian's cron and systemd timers.
+//!
+//! # When a zone's rules change
+//!
+//! Give the scheduler and all hosts the same tzdata release, or schedule in UTC. Container images,
+//! Node.js, conda and pytz have their own copies, updated at different times.
+//!
+//! Hosts with different rules disagree on when a period starts. If each host has its own scheduler,
+//! the job still succeeds once per period. The store records the period of whichever host came
+//! first. If another host's period starts in the first half of the stored period, its call logs a
+//! warning and counts towards the stored period. Every attempt sees the stored period.
+//!
+//! If one scheduler dispatches the job to a pool of workers, a worker's rules may start the period
+//! later than the scheduler's. That worker is then still in yesterday's period when called. Its
+//! call fails with `UnfitStore` if yesterday's period was begun by a host whose rules start it
+//! earlier, has succeeded, and is over by that host's rules. The CLI reports this even with
+//! `--skip-if-busy` or `-E 0`. Call again on a host with the scheduler's rules. A later retry on
+//! the same worker would begin a period by the worker's rules, and the next run would be silently
+//! skipped.
+//!
+//! These problems remain:
+//!
+//! - If the scheduler's rules start the job earlier than leaselock's rules expect, a run can be
+//!   silently skipped, and every later run under those rules is given the previous period. This can
+//!   happen on a single host, for example if an updated scheduler starts an old image.
+//! - If the hosts disagree by an hour, firings less than two hours apart, as in `0 9,10 * * *`, can
+//!   get extra runs.
+//! - Updating the rules can silently drop one run of a two-hourly job.
+//! - If a zone jumps by a whole day, as Samoa did, any job can be repeated or skipped.
+//! - On a host with different rules, `status` can show a successful period as not run.
 
 // `Pattern` finds matching wall-clock times, and knows nothing about zones. `Zone` divides time
 // into stretches with a constant UTC offset. `firing_at_or_after` and `firing_at_or_before` walk
