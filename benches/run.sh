@@ -3,7 +3,7 @@
 # Updates the comparison in docs/internals/performance.md, leaving the rest of the page unchanged. All servers listen
 # on the loopback interface, and are stopped at the end.
 #
-#   benches/run.sh                    run all scenarios (about 20 minutes)
+#   benches/run.sh                    run all scenarios (about 15 minutes after the build)
 #   benches/run.sh --quick            do a trial run (up to 5 minutes), and report in target/benches/trial
 #   benches/run.sh --only handoff     run one scenario, and report in target/benches/trial
 #   benches/run.sh --update handoff   run one scenario, and replace its results in docs/internals/performance.md
@@ -13,6 +13,7 @@
 #
 # The scenarios are: cycle many_locks one_lock processes handoff takeover held latency contention throttled shared
 # in_memory. `held` and the scenarios from `latency` on need no lock server. --only and --update may be repeated.
+# The page shows cycle, processes, handoff, takeover, latency and contention. The others are only in results.json.
 #
 # Other benchmarks:
 #

@@ -7,7 +7,7 @@ use super::table::{Table, number};
 use crate::competitor::Competitor;
 use crate::results::{About, Failure, Results};
 
-/// The software whose versions the report lists. Emulator versions are in `docs/operate/stores.md`.
+/// The software whose versions the report lists.
 const VERSIONS: [(&str, &str); 5] = [
     ("etcd", "etcd"),
     ("postgresql", "PostgreSQL"),
@@ -31,7 +31,7 @@ pub fn introduction(about: &About) -> String {
     let mut text = format!(
         "The script `benches/run.sh{option}` measured these figures on {} at commit {}, in a run of \
          {} s. The host had {} cores ({}) and ran {}. The versions of the other software were {}. \
-         [results.json](benchmarks/results.json) has the figures of every round.",
+         [results.json](benchmarks/results.json) has every round, and further scenarios.",
         about.date,
         about.commit,
         number(Some(about.seconds as f64)),
@@ -54,7 +54,7 @@ pub fn introduction(about: &About) -> String {
         text += &format!("\n- {}: measured on {update}.", scenarios.join(", "));
     }
     let warning = if about.quick { "**This was a trial run: it has few values.**\n\n" } else { "" };
-    format!("## Comparison with other locks\n\n{warning}{text}\n")
+    format!("## Measurements\n\n{warning}{text}\n")
 }
 
 pub fn failures(results: &Results) -> Option<String> {

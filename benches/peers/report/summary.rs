@@ -1,7 +1,5 @@
 //! Summarises results across the rounds of a run.
 
-use std::collections::BTreeMap;
-
 use crate::competitor::{Competitor, Kind};
 use crate::results::{Measurement, Results};
 use crate::statistics::{median, percentile};
@@ -50,18 +48,6 @@ impl Summary<'_> {
         cases
     }
 
-    fn by_round(
-        &self,
-        scenario: &str,
-        case: &str,
-        competitor: &Competitor,
-        figure: &str,
-    ) -> BTreeMap<usize, f64> {
-        self.of_competitor(scenario, case, competitor)
-            .filter_map(|one| one.figures.get(figure).map(|value| (one.round, *value)))
-            .collect()
-    }
-
     /// Returns the median of a figure across all rounds.
     pub fn figure(
         &self,
@@ -70,26 +56,9 @@ impl Summary<'_> {
         competitor: &Competitor,
         figure: &str,
     ) -> Option<f64> {
-        let rounds = self.by_round(scenario, case, competitor, figure);
-        let values: Vec<f64> = rounds.into_values().collect();
+        let rounds = self.of_competitor(scenario, case, competitor);
+        let values: Vec<f64> = rounds.filter_map(|one| one.figures.get(figure).copied()).collect();
         (!values.is_empty()).then(|| median(&values))
-    }
-
-    /// Computes the ratio of two competitors' figures in each round, and returns the median ratio.
-    pub fn ratio(
-        &self,
-        scenario: &str,
-        case: &str,
-        (one, other): (&Competitor, &Competitor),
-        figure: &str,
-    ) -> Option<f64> {
-        let others = self.by_round(scenario, case, other, figure);
-        let ratios: Vec<f64> = self
-            .by_round(scenario, case, one, figure)
-            .into_iter()
-            .filter_map(|(round, value)| others.get(&round).map(|other| value / other))
-            .collect();
-        (!ratios.is_empty()).then(|| median(&ratios))
     }
 
     /// Returns a percentile of the individual samples, pooled across all rounds.
@@ -139,7 +108,7 @@ pub fn kind_name(kind: Kind) -> &'static str {
 }
 
 /// Returns a store's display name for the report.
-pub fn store_name(store: &TestStore) -> String {
+fn store_name(store: &TestStore) -> String {
     match store {
         TestStore::Memory => "memory".to_owned(),
         TestStore::File => "a directory".to_owned(),

@@ -1,7 +1,7 @@
-//! Builds the report's tables.
+//! Builds the report's tables. Figures that they leave out are only in the results file.
 
 use super::prose::wrapped;
-use super::summary::{Summary, kind_name, label, store_name};
+use super::summary::{Summary, kind_name, label};
 use super::table::{Table, number, ratio};
 use crate::competitor::{Competitor, Kind};
 use crate::test_store::TestStore;
@@ -11,16 +11,8 @@ use crate::test_store::TestStore;
 pub fn all(summary: &Summary<'_>) -> Vec<String> {
     let sections = [
         ("leaselock compared with lock servers", COMPETITORS, competitors(summary)),
-        ("Overhead over raw requests", RAW_REQUESTS, raw_requests(summary)),
-        ("Network latency (`latency`)", LATENCY, latency(summary)),
-        (
-            "Lock contention on a distant store (`contention`, `throttled`)",
-            CONTENTION,
-            contention(summary),
-        ),
-        ("Many holders of one lock (`shared`)", SHARED, shared(summary)),
-        ("In-memory throughput (`in_memory`)", IN_MEMORY, in_memory(summary)),
-        ("Holding many locks (`held`)", HELD, held(summary)),
+        ("Network latency", LATENCY, latency(summary)),
+        ("Lock contention on a distant store", CONTENTION, contention(summary)),
     ];
     let mut texts = Vec::new();
     for (heading, paragraphs, table) in sections {
@@ -35,8 +27,7 @@ const COMPETITORS: &[&str] = &[
     "*Create/delete* is the simplest possible lock on a bucket: create an object to acquire it, \
      and delete the object to release it. A holder that crashes keeps that lock forever. \
      leaselock has its default settings, and all figures are medians.",
-    "*Tasks* run inside one process, where leaselock passes a lock on without a request. The 8 \
-     *processes* each hold the lock for 5 ms at a time. *Fairness* is 1 if all get the lock \
+    "The 8 *processes* each hold the lock for 5 ms at a time. *Fairness* is 1 if all get the lock \
      equally often, and 1/8 if one gets it every time.",
     "*Hand-off* is the time from a release, after a hold of about 200 ms, until a waiting \
      process has the lock. It depends on how often the waiter polls, which Redis's client does \
@@ -44,14 +35,14 @@ const COMPETITORS: &[&str] = &[
     "*Takeover* is the time from killing the holder until the next process has the lock. Leases \
      last 3 s here, or 4 s in ZooKeeper. PostgreSQL sees the holder's connection close, which \
      it would not if the host lost power.",
+    "The lock servers had less to do than in production: etcd and ZooKeeper ran as single nodes, \
+     without replication, and Redis wrote nothing to disk.",
 ];
 
 fn competitors(summary: &Summary<'_>) -> Table {
     let mut table = Table::new([
         "lock",
         "acquire and release a free lock, µs",
-        "32 tasks with a lock each: acquisitions per s",
-        "8 tasks share a lock: acquisitions per s",
         "8 processes share a lock: acquisitions per s (fairness)",
         "hand-off, ms (longest)",
         "takeover, ms",
@@ -61,8 +52,6 @@ fn competitors(summary: &Summary<'_>) -> Table {
         let sample = |scenario, case, part| summary.percentile(scenario, case, &competitor, part);
         let cells = [
             (figure("cycle", "warm", "p50_us"), None),
-            (figure("many_locks", "32 tasks", "rate_per_s"), None),
-            (figure("one_lock", "8 tasks", "rate_per_s"), None),
             (
                 figure("processes", "held 5 ms", "rate_per_s"),
                 figure("processes", "held 5 ms", "jain"),
@@ -76,27 +65,6 @@ fn competitors(summary: &Summary<'_>) -> Table {
                 Some(_) => format!("{} ({})", number(value), number(detail)),
             });
             table.row(std::iter::once(label(&competitor)).chain(cells));
-        }
-    }
-    table
-}
-
-const RAW_REQUESTS: &[&str] =
-    &["Each figure is leaselock's time to acquire and release, divided by the time that the same \
-     requests take without leaselock."];
-
-fn raw_requests(summary: &Summary<'_>) -> Table {
-    let mut table = Table::new([
-        "leaselock on",
-        "ratio for a lock that the process has used before",
-        "ratio for a new lock",
-    ]);
-    for store in TestStore::shared() {
-        let leaselock = Competitor::on(Kind::Leaselock, &store);
-        let baseline = Competitor::on(Kind::Baseline, &store);
-        let over = |case| summary.ratio("cycle", case, (&leaselock, &baseline), "p50_us");
-        if let Some(warm) = over("warm") {
-            table.row([store_name(&store), ratio(Some(warm)), ratio(over("cold"))]);
         }
     }
     table
@@ -129,9 +97,6 @@ fn latency(summary: &Summary<'_>) -> Table {
     row("acquire and release a lock that was used before, ms", &millis("warm"));
     row("acquire and release a new lock, ms", &millis("cold"));
     row("open the store, then acquire and release, ms", &millis("first"));
-    let naive =
-        |one: &Competitor| millis("first")(&Competitor { kind: Kind::Naive, ..one.clone() });
-    row("open the store, then create and delete an object, ms", &naive);
     row("hand-off to a process on another host, ms", &|one| {
         summary.percentile("latency", "hand-off", one, 0.5)
     });
@@ -139,10 +104,9 @@ fn latency(summary: &Summary<'_>) -> Table {
 }
 
 const CONTENTION: &[&str] = &[
-    "Here 8 processes want one lock all the time, and release it immediately. In the rows marked \
-     *50 ms*, a proxy only delays each request. For *S3*, it delays by 60 ms, and accepts 15 \
-     writes a second to one object. On *strict S3*, refused writes count towards that limit \
-     too. For *GCS*, it delays by 500 ms, and accepts one write a second.",
+    "Here 8 processes want one lock all the time, and release it immediately. For *S3*, a proxy \
+     delays each request by 60 ms, and accepts 15 writes a second to one object. For *GCS*, it \
+     delays by 500 ms, and accepts one write a second.",
     "The *baton* is not a lock, and shows what the store allows: the processes take turns in a \
      fixed order, and each ends its turn with one write.",
 ];
@@ -151,63 +115,22 @@ fn contention(summary: &Summary<'_>) -> Table {
     let mut table = Table::new([
         "store: lock",
         "acquisitions per s",
-        "rate relative to the baton",
         "fairness",
         "wait, ms: median (longest)",
         "requests per acquisition",
     ]);
-    for scenario in ["contention", "throttled"] {
-        for case in summary.cases(scenario) {
-            let Some(cloud) = case.strip_suffix(", held 0 ms") else { continue };
-            for competitor in summary.competitors(scenario, &case) {
-                let figure = |name| summary.figure(scenario, &case, &competitor, name);
-                let baton = Competitor { kind: Kind::Baton, ..competitor.clone() };
-                let [median, longest] = ["wait_p50_ms", "wait_max_ms"].map(figure).map(number);
-                table.row([
-                    format!("{cloud}: {}", kind_name(competitor.kind)),
-                    number(figure("rate_per_s")),
-                    ratio(summary.ratio(scenario, &case, (&competitor, &baton), "rate_per_s")),
-                    ratio(figure("jain")),
-                    format!("{median} ({longest})"),
-                    number(figure("requests")),
-                ]);
-            }
-        }
-    }
-    table
-}
-
-const SHARED: &[&str] =
-    &["Here 100 tasks of one process acquire the same lock together, and each request takes 50 \
-     ms. One write carries the changes of many tasks."];
-
-fn shared(summary: &Summary<'_>) -> Table {
-    let title = "requests of all 100 tasks (seconds taken)";
-    cases(summary, "shared", title, ["requests", "time_s"])
-}
-
-const IN_MEMORY: &[&str] =
-    &["Here the tasks of one process take turns with one lock in a store that is kept in memory."];
-
-fn in_memory(summary: &Summary<'_>) -> Table {
-    cases(summary, "in_memory", "acquisitions per s (fairness)", ["rate_per_s", "jain"])
-}
-
-const HELD: &[&str] = &["Here one process holds 10,000 locks."];
-
-fn held(summary: &Summary<'_>) -> Table {
-    let title = "bytes per lock (requests per s for all locks)";
-    cases(summary, "held", title, ["bytes_each", "requests_per_s"])
-}
-
-/// Builds a table with one row per case, for a scenario that measures only leaselock.
-fn cases(summary: &Summary<'_>, scenario: &str, title: &str, figures: [&str; 2]) -> Table {
-    let mut table = Table::new([title, "leaselock"]);
-    for case in summary.cases(scenario) {
-        for competitor in summary.competitors(scenario, &case) {
-            let figure = |name| number(summary.figure(scenario, &case, &competitor, name));
-            let [value, detail] = figures.map(figure);
-            table.row([case.clone(), format!("{value} ({detail})")]);
+    for case in summary.cases("contention") {
+        let Some(cloud) = case.strip_suffix(", held 0 ms") else { continue };
+        for competitor in summary.competitors("contention", &case) {
+            let figure = |name| summary.figure("contention", &case, &competitor, name);
+            let [median, longest] = ["wait_p50_ms", "wait_max_ms"].map(figure).map(number);
+            table.row([
+                format!("{cloud}: {}", kind_name(competitor.kind)),
+                number(figure("rate_per_s")),
+                ratio(figure("jain")),
+                format!("{median} ({longest})"),
+                number(figure("requests")),
+            ]);
         }
     }
     table

@@ -16,19 +16,20 @@ struct Cloud {
     proxy: &'static str,
     /// How long to measure this store, as a multiple of `Plan::cloud_window`.
     windows: u32,
+    kinds: &'static [Kind],
 }
 
-const CLOUDS: [Cloud; 3] = [
-    Cloud { name: "50 ms", proxy: "50", windows: 1 },
-    Cloud { name: "S3", proxy: "s3", windows: 1 },
-    Cloud { name: "GCS", proxy: "gcs", windows: 3 },
+const CLOUDS: [Cloud; 2] = [
+    Cloud { name: "S3", proxy: "s3", windows: 1, kinds: &KINDS },
+    // A turn takes a second, so a steady rate needs minutes. The store's limit is the baseline.
+    Cloud { name: "GCS", proxy: "gcs", windows: 9, kinds: &[Kind::Leaselock] },
 ];
 
 pub async fn run(run: &mut Run) {
-    for Cloud { name, proxy, windows } in CLOUDS {
+    for Cloud { name, proxy, windows, kinds } in CLOUDS {
         let store = TestStore::Delayed(proxy.to_owned());
         let case = format!("{name}, held 0 ms");
-        for kind in KINDS {
+        for &kind in kinds {
             let competitor = Competitor::on(kind, &store);
             if !run.includes(&competitor) {
                 continue;
