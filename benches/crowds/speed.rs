@@ -112,7 +112,7 @@ const SCENES: &[Scene] = &[
     },
     Scene {
         name: "standby",
-        description: "cost of a standby of `leaselock elect` in 1,000 hours, as in cost.md",
+        description: "cost of a standby of `leaselock elect` in 1,000 hours",
         traffic: Traffic::Standby,
         has_stalls: false,
     },

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Implements `benches/run.sh node`: compares the Node.js package with the AWS SDK, Powertools and redlock, and prints
-# the tables for docs/internals/performance.md. Takes about five minutes after the build. Needs Debian or Ubuntu with
+# the tables. Takes about five minutes after the build. Needs Debian or Ubuntu with
 # openssl.
 #
 #   --rounds N          run N rounds (default: 5); a round gives each competitor five cold starts and one series of

@@ -15,7 +15,7 @@ use crate::{cloud, mean};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// docs/internals/performance.md reports a mean gap of 0.34 s. The longest gap is one poll interval
+/// `benches/run.sh speed` reports a mean gap of about 0.3 s. The longest gap is one poll interval
 /// plus the requests of the hand-off.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
@@ -68,7 +68,7 @@ async fn duplicate_of_once_has_the_result_soon_after_the_work() {
 
 /// Holders in a crowd release by deleting their tickets, so the waiter has to list the queue to
 /// notice. On S3 Standard, a thousand reads cost $0.0004, and a thousand writes or listings cost
-/// $0.005. The bound is about twice the first waiter's price in docs/operate/cost.md.
+/// $0.005. The bound is about twice the first waiter's price in docs/internals/performance.md.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn first_waiter_behind_16_permits_costs_under_10_dollars_for_1000_hours() {

@@ -40,7 +40,7 @@ async fn pay(world: &World, store: &Store, key: usize) -> Duration {
     took
 }
 
-/// docs/internals/performance.md reports a 99th percentile of 0.31 s. A new process hasn't learned
+/// `benches/run.sh speed` reports a 99th percentile of about 0.3 s. A new process hasn't learned
 /// its usual request latency yet, so it hedges later. Each payment needs three requests.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]

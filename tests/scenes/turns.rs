@@ -91,7 +91,7 @@ async fn pass_turns(world: &World, users: &Users, count: usize) {
 }
 
 /// Each turn needs one write, so the store allows 100 turns in the measured 100 s.
-/// docs/internals/performance.md reports 15 to 16 requests per turn for such a store.
+/// docs/internals/performance.md reports the requests per turn for such a store.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn turns_follow_each_other_as_fast_as_the_store_takes_writes() {
@@ -112,8 +112,8 @@ async fn turns_follow_each_other_as_fast_as_the_store_takes_writes() {
 /// trips: one for the write, one until the next read, and one for that read's response.
 const TURN_OF_THE_BATON: Duration = ms(90);
 
-/// docs/internals/performance.md reports a longest wait of 0.8 s on such a store, and 10.7 requests
-/// per turn.
+/// docs/internals/performance.md reports the longest wait on such a store, and the requests per
+/// turn.
 const LONGEST_WAIT_UNDER_A_LIMIT: Duration = seconds(2);
 
 /// The store accepts 15 writes per second, counting those whose precondition fails.

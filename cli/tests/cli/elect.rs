@@ -278,7 +278,7 @@ fn standby_takes_no_ticket() {
     assert_eq!(sandbox.show("a")["waiters"], serde_json::json!([]));
 }
 
-/// `docs/operate/cost.md` counts only polls in the cost of a standby.
+/// `docs/internals/performance.md` counts only polls in the cost of a standby.
 #[test]
 #[ignore = "slow, and needs an emulator"]
 fn standby_only_reads_the_record_and_ever_more_rarely() {

@@ -1,5 +1,5 @@
 //! Tests ordinary use of a healthy store that behaves like a real cloud. It must log no warnings,
-//! and send the requests listed in `docs/reference/requests.md`.
+//! and send the requests listed in `docs/internals/performance.md`.
 
 #![allow(clippy::disallowed_methods, reason = "the store's clock runs in real time")]
 
