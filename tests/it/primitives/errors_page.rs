@@ -1,4 +1,4 @@
-//! Tests the Rust example in `docs/reference/errors.md`.
+//! Tests the `PayError` example in the documentation of `Once::try_run`.
 
 use std::time::Duration;
 

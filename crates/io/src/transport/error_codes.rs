@@ -9,8 +9,22 @@
 //! The table never decides whether a write was applied. `error.rs` does that, since it also knows
 //! how many times the request was sent.
 //!
-//! `docs/reference/store-errors.md` reproduces the table without the hints. A test keeps them in
-//! sync.
+//! Without a matching row, the status decides:
+//!
+//! | status | meaning |
+//! | --- | --- |
+//! | 401, 403, or 400 with an error code | `PermissionDenied` |
+//! | a redirect that may lead to a login page | an outage |
+//! | any other redirect, or a status that no object store sends, such as 405 | `InvalidUrl` |
+//! | 404 or 501 without a code, for a creation or listing, before any response | `InvalidUrl` |
+//! | 404 with a code, for a creation or listing | `StoreNotFound` |
+//! | any other 501 | `UnfitStore` |
+//! | any other 404 with `NoSuchKey`, `BlobNotFound` or `PathNotFound` | the object is absent |
+//! | any other 404 | an outage, because it may be a proxy's own |
+//! | 409 or 412 for a write | a lost race, or an outage if nobody has written |
+//! | any other error | an outage |
+//!
+//! Redirects are never followed, because that would forward a secret.
 
 use std::error::Error as StdError;
 
@@ -599,8 +613,6 @@ const KNOWN_ERRORS: &[KnownError] = &[
 
 #[cfg(test)]
 mod tests {
-    use std::fmt::Write;
-
     use super::*;
 
     fn answer(status: u16, body: &str) -> Option<&'static KnownError> {
@@ -656,44 +668,5 @@ mod tests {
             Error::new(ErrorKind::Unavailable, "no keys").caused_by("<Code>AccessDenied</Code>");
         let error = object_store::Error::Generic { store: "credentials", source: ours.into() };
         assert!(recognise(&error).is_none());
-    }
-
-    /// Formats the rows whose retry class satisfies `is_wanted` as lines of a Markdown table.
-    fn markdown(is_wanted: fn(RetryClass) -> bool) -> String {
-        let mut table = String::new();
-        for known in KNOWN_ERRORS.iter().filter(|known| is_wanted(known.retry_class)) {
-            let matchers: Vec<_> = known.matchers.iter().map(describe).collect();
-            let KnownError { message, retry_class, .. } = known;
-            let kind = retry_class.kind();
-            writeln!(table, "| {message} | `{kind:?}` | {} |", matchers.join("; ")).unwrap();
-        }
-        table
-    }
-
-    fn describe((source, matcher): &(Source, Matcher)) -> String {
-        let source = match source {
-            Kms => "AWS KMS".to_owned(),
-            FakeGcs => "fake-gcs-server".to_owned(),
-            Minio => "MinIO".to_owned(),
-            Http => "any server".to_owned(),
-            other => format!("{other:?}"),
-        };
-        match matcher {
-            Codes(codes) => format!("{source}: `{}`", codes.join("`, `")),
-            Phrase(phrase) => format!("{source}: \"{phrase}\""),
-        }
-    }
-
-    #[test]
-    fn reference_page_has_the_same_tables() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/store-errors.md");
-        let page = std::fs::read_to_string(path).unwrap();
-
-        let passing = markdown(|retry_class| retry_class == RetryClass::Transient);
-        let permanent = markdown(|retry_class| retry_class != RetryClass::Transient);
-        for rows in [passing, permanent] {
-            let table = format!("| --- | --- | --- |\n{rows}\n");
-            assert!(page.contains(&table), "{path} should have these rows:\n{rows}");
-        }
     }
 }
