@@ -886,6 +886,38 @@ impl StoreBuilder {
     ///     Ok(Credentials::bearer_token(token).expires_at(end))
     /// }));
     /// ```
+    ///
+    /// This example reuses the credentials, region and endpoint from the AWS SDK for Rust. It also
+    /// needs the `aws-credential-types` crate. We don't compile it, to avoid building the SDK.
+    ///
+    /// ```ignore
+    /// use aws_credential_types::provider::ProvideCredentials;
+    /// use leaselock::{Store, credentials::Credentials};
+    ///
+    /// async fn open(url: &str, config: &aws_config::SdkConfig) -> leaselock::Result<Store> {
+    ///     let provider = config.credentials_provider().expect("the SDK has credentials");
+    ///     let mut builder = Store::builder(url).credentials(std::sync::Arc::new(move |_| {
+    ///         let provider = provider.clone();
+    ///         async move {
+    ///             let got = provider.provide_credentials().await?;
+    ///             let token = got.session_token().map(str::to_owned);
+    ///             let keys =
+    ///                 Credentials::aws_keys(got.access_key_id(), got.secret_access_key(), token);
+    ///             Ok(match got.expiry() {
+    ///                 Some(end) => keys.expires_at(end),
+    ///                 None => keys,
+    ///             })
+    ///         }
+    ///     }));
+    ///     if let Some(region) = config.region() {
+    ///         builder = builder.option("aws_region", region.to_string());
+    ///     }
+    ///     if let Some(endpoint) = config.endpoint_url() {
+    ///         builder = builder.option("aws_endpoint_url", endpoint);
+    ///     }
+    ///     builder.open().await
+    /// }
+    /// ```
     #[cfg(feature = "__http")]
     pub fn credentials<F, A>(mut self, callback: Arc<F>) -> Self
     where

@@ -97,8 +97,10 @@ class Store(BaseStore):
         - `dead_if`: a function or coroutine function, called while you wait,
           that says whether the holder is dead. It's passed a dict like those in
           `Lock.inspect()["holders"]`. If it returns True, that holder's lease
-          ends immediately. On Windows, use `psutil.pid_exists` in it, because
-          `os.kill(pid, 0)` sends a Ctrl-C there.
+          ends immediately. A coroutine is cancelled after 30 seconds, but a
+          function's thread can't be stopped, so give it its own timeout.
+          On Windows, use `psutil.pid_exists` in it, because `os.kill(pid, 0)`
+          sends a Ctrl-C there.
         - `max_hold`: the longest you can hold the lock. After that you lose the
           lease, so a hung job can't block other processes forever.
         - `payload`: a JSON value that other processes can read with

@@ -31,8 +31,8 @@ pub(super) enum EvictionCost {
 }
 
 impl EvictionCost {
-    /// Returns how many idle slots with this cost survive an eviction. Keep these numbers in sync
-    /// with `docs/reference/limits.md`.
+    /// Returns how many idle slots with this cost survive an eviction. Each takes about 3 kB,
+    /// plus its result or payload.
     fn slots_to_keep(self) -> usize {
         match self {
             Self::StoredResult => 16,

@@ -7,7 +7,9 @@
 //!   are wasted when such a series ends.
 //!
 //! Nothing is claimed or skipped here. Each read only replaces the first read of the item's own
-//! `once` call, and is used for one try at most.
+//! `once` call, and is used for one try at most. Sending the next claim with a success would save a
+//! round trip, but a worker that then stops would leave a claim on an item that it never started,
+//! which counts as a crash.
 
 use std::collections::BTreeMap;
 

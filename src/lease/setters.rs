@@ -112,6 +112,8 @@ macro_rules! further_setters {
             /// Sets how often the library renews the lease.
             ///
             /// Defaults to a third of the TTL. Acquiring fails if the interval doesn't fit the TTL.
+            /// For a TTL below 6 s, the default is the lesser of 2 s and 0.4 × TTL. Each interval
+            /// has up to 10 % jitter.
             renew_every(interval: std::time::Duration) = Some(interval),
                 as in "Duration::from_secs(5)";
 

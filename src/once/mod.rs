@@ -562,6 +562,48 @@ impl Once {
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// `Busy` and `Unconfirmed` can also come from a call inside the work, so the kind alone
+    /// doesn't tell you whether a payment went through. Give the work's errors their own variant:
+    ///
+    /// ```
+    /// # use leaselock::{ErrorKind, once::Once};
+    /// type AnyError = Box<dyn std::error::Error + Send + Sync>;
+    ///
+    /// enum PayError {
+    ///     Failed(AnyError),
+    ///     NotRun(leaselock::Error),
+    ///     DoneButNotRecorded(leaselock::Error),
+    ///     Unknown(leaselock::Error),
+    /// }
+    ///
+    /// impl From<leaselock::Error> for PayError {
+    ///     fn from(error: leaselock::Error) -> Self {
+    ///         match error.kind() {
+    ///             ErrorKind::Unconfirmed | ErrorKind::ResultMissing => {
+    ///                 Self::DoneButNotRecorded(error)
+    ///             }
+    ///             ErrorKind::Lost | ErrorKind::ShutDown | ErrorKind::Internal => {
+    ///                 Self::Unknown(error)
+    ///             }
+    ///             _ => Self::NotRun(error),
+    ///         }
+    ///     }
+    /// }
+    ///
+    /// async fn pay(
+    ///     payment: &Once,
+    ///     charge: impl AsyncFnOnce() -> Result<String, AnyError>,
+    /// ) -> Result<String, PayError> {
+    ///     let outcome =
+    ///         payment.try_run(async |_| charge().await.map_err(PayError::Failed)).await?;
+    ///     Ok(outcome.into_value())
+    /// }
+    /// ```
+    ///
+    /// `NotRun` only means that this call didn't pay: another call may have. Keep the work in a
+    /// function with a different error type, as above. Otherwise a `?` inside the work would turn
+    /// an inner `Busy` into `NotRun`.
     pub async fn try_run<T: Serialize + DeserializeOwned + PartialEq, E: From<Error>>(
         &self,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,

@@ -37,7 +37,8 @@ const MAX_ESCAPED: usize = 150;
 ///   SHA-256 collision.
 ///
 /// Separate escaped parts with a slash. With a separator that can occur inside a part, such as `-`,
-/// the pairs (`a-b`, `c`) and (`a`, `b-c`) would get the same name.
+/// the pairs (`a-b`, `c`) and (`a`, `b-c`) would get the same name. One escaped part fits under
+/// any prefix, two under a 187-byte prefix, and three under a 36-byte prefix.
 ///
 /// # Errors
 /// Returns [`InvalidName`](ErrorKind::InvalidName) if the input is empty. That usually indicates a

@@ -11,7 +11,7 @@ use leaselock_test_support::proxy::Fault;
 use leaselock_test_support::test_store::TestStore;
 
 /// Returns how many writes may be in flight, not counting holders' writes, as described in
-/// `limits.md`.
+/// `limit.rs`.
 fn max_writes() -> usize {
     #[cfg(unix)]
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;

@@ -155,6 +155,9 @@ pub(crate) fn with_timers<T>(make_timer: impl FnOnce() -> T) -> T {
 pub(super) const THREAD_NAME: &str = "leaselock";
 
 /// Maximum number of blocking threads, which perform DNS lookups for stores.
+///
+/// While a DNS server is unresponsive, many slow or cancelled reads can cost a lease, because a
+/// renewal's lookup queues behind theirs.
 const MAX_BLOCKING_THREADS: usize = 32;
 
 /// Keeps idle blocking threads alive indefinitely, so that a process that has reached its thread
