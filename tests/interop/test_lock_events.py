@@ -1,14 +1,13 @@
-"""Runs the handler in docs/operate/monitoring.md, which turns lock events into Prometheus metrics."""
+"""Runs the handler in docs/recipes/lock_metrics.py, which turns lock events into Prometheus metrics."""
 
 import subprocess
 import sys
 
-from markdown_blocks import blocks_tested_by
 from prometheus_client.parser import text_string_to_metric_families
 
-from checks import PATIENCE
+from checks import PATIENCE, ROOT
 
-[HANDLER] = blocks_tested_by(__file__, "operate/monitoring.md")
+HANDLER = (ROOT / "docs/recipes/lock_metrics.py").read_text()
 
 PROGRAM = """
 import time
@@ -27,7 +26,7 @@ print(generate_latest().decode())
 
 
 def test_handler_counts_waits_holds_and_losses():
-    command = [sys.executable, "-c", f"{HANDLER.code}\n{PROGRAM}"]
+    command = [sys.executable, "-c", f"{HANDLER}\n{PROGRAM}"]
     text = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=PATIENCE, check=True).stdout
 
     values = {it.name: it.value for family in text_string_to_metric_families(text) for it in family.samples}

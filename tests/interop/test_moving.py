@@ -1,6 +1,6 @@
 """Tests each method of moving a store in docs/operate/incidents.md, and that page's repair procedures.
 
-Also injects a failure into each command of the shell loops on that page and in docs/operate/cleaning-up.md.
+Also injects a failure into each command of the recipes for that page and for docs/operate/cleaning-up.md.
 `./test moving` installs the copy tools and starts MinIO.
 """
 
@@ -13,20 +13,24 @@ from urllib.parse import unquote, urlencode
 
 import leaselock
 import pytest
-from markdown_blocks import blocks_of, blocks_tested_by
-from transcripts import commands_of
+from markdown_blocks import blocks_tested_by
 
 from checks import ROOT, changed, expect, lines, wait_for
 from shifted_clock import ShiftedClock
 from two_hosts import ENDPOINT, MINIO, TwoHosts
 
-DELETE_RESTORED, FORGET_LOST_WORK, COPY_DIRECTORY, COPY_BUCKET, REPEAT_SUCCESSES = (
-    block.code for block in blocks_tested_by(__file__, "operate/incidents.md")
-)
+
+def recipe(name):
+    """Returns a recipe's code. The comments are dropped, so that a test's replacements can't match them."""
+    return re.sub(r"(?m)^ *#.*\n", "", (ROOT / "docs/recipes" / name).read_text())
+
+
+COPY_DIRECTORY, COPY_BUCKET = (block.code for block in blocks_tested_by(__file__, "operate/incidents.md"))
+DELETE_RESTORED = recipe("delete-restored-records")
+FORGET_LOST_WORK = recipe("forget-lost-work")
+REPEAT_SUCCESSES = recipe("copy-successes")
 FIND_CUSTOMER, ERASE_PAYMENTS, ERASE_JOBS, PRUNE_CUSTOMER = (
-    block.code
-    for block in blocks_of(ROOT / "docs/operate/cleaning-up.md")
-    if block.heading.startswith("Erase") and block.language in ("console", "bash")
+    f"set -- {step} ana\n{recipe('erase-customer')}" for step in ("list", "payments", "jobs", "prune")
 )
 
 #: Runs each kind of work that a store remembers. Each appends its name to the file `ran` if it runs.
@@ -426,20 +430,33 @@ class TestLoops(TwoHosts):
             "leaselock", "run", "--once-per", "3650d", "--timezone", "UTC", f"users/{stored}/1", "--", "true"
         )
 
-        [(list_payments, _)] = commands_of(FIND_CUSTOMER)
         typed = self.first.run("leaselock", "escape", customer).strip() if is_escaped else customer
 
         def run_for_her(script):
             return self.first.run("bash", "-c", script.replace("ana", typed))
 
-        expect(bool(run_for_her(list_payments)), is_escaped, "whether the first listing shows her payments")
+        expect(bool(run_for_her(FIND_CUSTOMER)), is_escaped, "whether the first listing shows her payments")
         run_for_her(ERASE_PAYMENTS)
         run_for_her(ERASE_JOBS)
         clock.skip(timedelta(hours=2))
-        for prune, _ in commands_of(PRUNE_CUSTOMER):
-            assert "kept 0 objects" in run_for_her(prune)
+        expect(run_for_her(PRUNE_CUSTOMER).count("kept 0 objects"), 3, "the prunes that kept nothing")
         records = [path for path in (self.first.folder / "old").rglob("*.lock#") if "shop" in str(path)]
         expect(len(records), 0 if is_escaped else 4, "her records")
+
+    def test_erasing_a_job_that_has_failed(self):
+        clock = ShiftedClock(self.folder / "clock")
+        self.export(**clock.environment)
+        job = "leaselock", "run", "--once-per", "3650d", "--timezone", "UTC", "users/ana/1", "--", "false"
+        expect(self.first.start(*job).code(), 1, "a job that fails")
+        self.first.run("bash", "-c", ERASE_JOBS)
+        clock.skip(timedelta(hours=2))
+        self.first.run("bash", "-c", PRUNE_CUSTOMER)
+        expect(list((self.first.folder / "old").rglob("*.lock#")), [], "her records")
+
+    def test_erasing_needs_an_id(self):
+        self.pay()
+        assert self.exit_code(changed(ERASE_PAYMENTS, "payments ana", "payments ''")) != 0, "an empty ID is accepted"
+        expect(len(self.successes(self.old)), 2, "the successes")
 
     def test_deleting_restored_records(self):
         for name, kind in [("a", "lock"), ("b", "lock"), ("paid", "once")]:

@@ -1,4 +1,4 @@
-"""Tests the CLI against a store behind a real nginx, using the `location` block from docs/operate/minio.md.
+"""Tests the CLI against a store behind a real nginx, using the `location` block from docs/operate/stores.md.
 
 `./test reverse-proxy` installs nginx and starts MinIO.
 """
@@ -18,7 +18,7 @@ from host import Host
 from shifted_clock import ShiftedClock
 from two_hosts import ENDPOINT, MINIO, TwoHosts
 
-[LOCATION] = (block.code for block in blocks_tested_by(__file__, "operate/minio.md"))
+[LOCATION] = (block.code for block in blocks_tested_by(__file__, "operate/stores.md"))
 
 #: While the file `no-route` exists, nginx responds with its own 404. Without `always`, `add_header` skips error
 #: responses, so the store's 404 lacks the request id that its successful responses have.

@@ -37,7 +37,7 @@ fn every_alert_uses_metrics_that_exist() {
 
 #[test]
 fn every_label_of_an_alert_is_documented() {
-    let reference = text("docs/reference/metrics.md") + &text("docs/reference/errors.md");
+    let reference = text("docs/operate/monitoring.md") + &text("docs/reference/errors.md");
     let documented = |word: &str| reference.contains(&format!("`{word}`"));
     let rules = text("docs/alerts/leaselock.rules.yml");
     let mut values = BTreeSet::new();
@@ -51,7 +51,7 @@ fn every_label_of_an_alert_is_documented() {
     }
     assert!(values.len() > 8, "{values:?}");
     for value in values {
-        assert!(documented(value), "{value} is in neither metrics.md nor errors.md");
+        assert!(documented(value), "{value} is in neither monitoring.md nor errors.md");
     }
 }
 

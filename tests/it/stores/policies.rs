@@ -404,17 +404,15 @@ async fn diagnosis_says_that_google_needs_the_permission_to_delete() {
 
 /// Google warns that conditions on a listing's prefix fail unexpectedly in a role binding.
 #[test]
-fn every_guide_checks_listings_and_googles_needs_no_condition() {
-    for guide in ["aws", "azure", "google-cloud"] {
-        let text = shipped(&format!("../operate/{guide}.md"));
-        assert!(text.contains("\nleaselock ls"), "{guide}");
-        assert!(!text.contains("--condition-from-file"), "{guide}");
-    }
+fn the_guide_checks_listings_and_google_needs_no_condition() {
+    let guide = shipped("../operate/clouds.md");
+    assert!(guide.contains("\nleaselock ls"));
+    assert!(!guide.contains("--condition-from-file"));
 }
 
 #[test]
 fn every_policy_is_well_formed_and_named_in_the_guide() {
-    let guide = shipped("../operate/permissions.md") + &shipped("../operate/cleaning-up.md");
+    let guide = shipped("../operate/clouds.md") + &shipped("../operate/cleaning-up.md");
     let mut files = 0;
     for cloud in ["aws", "gcp", "azure"] {
         for entry in std::fs::read_dir(folder().join(cloud)).expect("is a folder") {
