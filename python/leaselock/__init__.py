@@ -180,7 +180,7 @@ def log_level(level: int) -> None:
 
     At `logging.INFO`, each lock that you acquire afterwards logs its events.
     Their records have the attribute `lock_event`, which is "waiting",
-    "acquired", "released" or "lost". See docs/reference/metrics.md for the
+    "acquired", "released" or "lost". See docs/operate/monitoring.md for the
     other attributes.
 
     If gevent or eventlet has patched `threading`, messages go to stderr instead

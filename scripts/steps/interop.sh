@@ -39,7 +39,7 @@ refused-servers() {
     tests/interop/unfit.sh "$leaselock"
 }
 
-step reverse-proxy "Runs doctor, a counter, a crowd and a detached lease behind nginx, set up as docs/operate/minio.md says" \
+step reverse-proxy "Runs doctor, a counter, a crowd and a detached lease behind nginx, set up as docs/operate/stores.md says" \
     suite=interop emulators=minio
 reverse-proxy() {
     build
@@ -266,7 +266,7 @@ metrics() (
     run_interop test_metrics.py
 )
 
-step lock-events "Turns the Python package's lock events into Prometheus metrics, as docs/operate/monitoring.md says" \
+step lock-events "Turns the Python package's lock events into Prometheus metrics, with docs/recipes/lock_metrics.py" \
     suite=interop
 lock-events() (
     use_python_package

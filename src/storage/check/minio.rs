@@ -17,7 +17,7 @@ use leaselock_io::transport::{Transport, providers};
 
 pub(super) const HINT: &str = "keep your locks on a MinIO with one drive or in another store, or \
      update MinIO to a build with the fix for minio/minio#21603: see \
-     docs/operate/minio.md#minio-with-several-drives";
+     docs/operate/stores.md#minio-with-several-drives";
 
 const HEALTH_PATH: &str = "/minio/health/cluster";
 /// By default, MinIO waits 10 s for its nodes before it responds.
