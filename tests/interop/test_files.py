@@ -52,7 +52,7 @@ DATA_FILE, UPLOAD_FIRST, IN_PYTHON, IN_A_BUCKET, IN_A_DIRECTORY, UNDER_ONCE = [
 #: The line in `IN_PYTHON` that publishes the draft, and the replacement that the page gives for other clouds.
 COPY_ON_S3 = r"files\.call_s3\(.*"
 [COPY_ELSEWHERE] = re.findall(r"`(files\.cp_file\(.*?)`", PAGE.read_text())
-[POLICY] = [block.code for block in blocks_tested_by(__file__, "operate/aws.md")]
+[POLICY] = [block.code for block in blocks_tested_by(__file__, "operate/clouds.md")]
 
 ROWS = [{"id": number, "city": f"city {number}"} for number in range(1000)]
 REPORT = polars.DataFrame(ROWS).write_csv()
@@ -196,7 +196,7 @@ class TestFencedObjects(Lake):
         assert self.files.get_tags(path) == {"from": "store"}
 
     def test_permissions_for_a_second_store(self):
-        """Tests the policy in docs/operate/aws.md, which MinIO enforces on temporary credentials."""
+        """Tests the policy in docs/operate/clouds.md, which MinIO enforces on temporary credentials."""
         policy = json.loads(self.placed(POLICY))
         without_scratch = {**policy, "Statement": policy["Statement"][:-1]}
         sts = botocore.session.Session().create_client("sts", MINIO["aws_region"], endpoint_url=ENDPOINT)
