@@ -45,7 +45,7 @@ const SEARCHES = {
   Redlock: "tasks/from-redlock",
   flock: "tasks/from-filelock",
   "advisory lock": "tools/locks",
-  IAM: "operate/permissions",
+  IAM: "operate/clouds",
   mock: "tasks/testing",
 };
 
