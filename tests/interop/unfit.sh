@@ -92,7 +92,7 @@ request "$cache" | sed -n 1p >"$work/pass"
 stop_last_server
 echo "MinIO with one drive: accepted without a warning of two holders"
 
-# This MinIO ignores conditions while too few drives have an object: see findings/minio-create-twice.sh.
+# This MinIO ignores conditions while too few drives have the newest version of an object (minio/minio#21603).
 start_minio "$port" "$work/five/{1...5}"
 request locks -X PUT
 refused "MinIO with five drives" "$port"
