@@ -98,6 +98,9 @@ pub(crate) struct StatusArgs {
     /// schedule require this option. Allow for the interval between runs and for variation in their
     /// duration: for example, use 26h for a daily job. For a --once key, a plain `run` of the same
     /// name does not count as a success.
+    ///
+    /// Keep this age below the --older-than that you pass to `prune`, or give the job a schedule.
+    /// Pruning deletes the only evidence that an unscheduled job succeeded.
     #[arg(long, value_name = "DUR", value_parser = duration, requires = "names")]
     pub(crate) succeeded_within: Option<Duration>,
     /// Check that LOCK is not held for longer than DUR
@@ -116,6 +119,10 @@ pub(crate) struct StatusArgs {
     #[arg(long)]
     pub(crate) json: bool,
     /// Print an HTML page with a timeline of the runs
+    ///
+    /// The page is self-contained, so cron can copy it to a bucket, and it warns once it is 20
+    /// minutes old. Keep that bucket private, because the page includes any output that your jobs
+    /// have stored.
     #[arg(long, conflicts_with = "json")]
     pub(crate) html: bool,
     /// Print Prometheus gauges

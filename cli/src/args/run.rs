@@ -47,7 +47,11 @@ pub(crate) struct RunArgs {
     /// If CMD fails or is stopped, store its stderr tail
     ///
     /// `leaselock show` then prints the last 4 KiB of stderr on any host, including any secrets in
-    /// it. Nothing is stored if stderr is a terminal [env: LEASELOCK_KEEP_STDERR]
+    /// it. Nothing is stored if stderr is a terminal.
+    ///
+    /// stdout and stderr lines can be reordered in a combined log. If CMD logs to stdout, use
+    /// `sh -c 'exec prog 1>&2'`. Never redirect data this way, because CMD would not notice a
+    /// failed write [env: LEASELOCK_KEEP_STDERR]
     #[arg(long, hide_short_help = true)]
     pub(crate) keep_stderr: bool,
 
