@@ -46,6 +46,9 @@ pub struct StoredObject {
 /// [`Store::from_object_store`](crate::Store::from_object_store). See the `conditional_store`
 /// example for an implementation.
 ///
+/// The backend must timestamp each write with its own clock, because a lock's first token comes
+/// from that timestamp. As far as we know, this rules out DynamoDB.
+///
 /// Keys have no leading slash. The library treats any error as an unknown outcome, and reads the
 /// object back to find out what happened.
 pub trait ConditionalStore: Send + Sync + 'static {

@@ -140,6 +140,9 @@ impl Store {
     /// retrying. If the client's connections need a runtime, don't block that runtime for longer
     /// than a lease lasts.
     ///
+    /// The store check refuses `object_store_opendal`, so programs that use OpenDAL should open a
+    /// URL instead.
+    ///
     /// The `object_store` clients for S3 and Azure use a batch request even to delete a single
     /// object, and so does the GCS client since 0.14.3. On S3 and GCS, you can turn this off with
     /// `with_disable_bulk_delete`. On Azure, prefer a URL: a batch request needs write permission
@@ -805,12 +808,15 @@ impl StoreBuilder {
     /// under `.leaselock/` per client name (its `Display` output). This has some drawbacks:
     ///
     /// - After 30 days, the next processes to start have to wait for the races again. If their
-    ///   clocks are more than five minutes off, every process has to.
+    ///   clocks are more than five minutes off, every process has to. To avoid the monthly wait,
+    ///   call [`Store::diagnose`] on the client once a week, which renews the pass.
     /// - A saved pass also covers a different server or a new wrapper if the client's name is
     ///   unchanged, as happens inside a `PrefixStore`. After such a change, open a `Store` on that
     ///   client with the same prefix (or no prefix, for [`Store::objects_on`]) and call
     ///   [`Store::diagnose`]. If the diagnosis fails, it revokes the pass. `leaselock doctor`
     ///   doesn't.
+    /// - The same goes for a gateway to the same bucket, a replica that preserves timestamps, a
+    ///   copy made within five minutes of the pass, and a server replaced in place.
     /// - Once two writers have won the same race, all clients with that name run the races and log
     ///   a warning, until you delete the object named in the warning.
     pub fn check_preconditions(mut self, on: bool) -> Self {
