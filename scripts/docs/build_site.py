@@ -4,6 +4,9 @@
 Pages link to each other, and to examples and recipes, by repository path. mdBook only publishes a single directory, so
 we first copy the pages and everything they link to into a directory with the same layout. The table of contents is
 generated from docs/README.md, so there's only one to maintain.
+
+The API references aren't in the repository, so they're added only to the site. `./test site` generates three of them in
+target/references before it runs this script.
 """
 
 import html
@@ -21,7 +24,27 @@ CONTENTS = ROOT / "docs/README.md"
 BOOK = ROOT / "target/book"
 SOURCES = BOOK / "src"
 SITE = ROOT / "target/site"
-RUST_PAGE = "docs/reference/rust.md"
+GENERATED = ROOT / "target/references"
+
+#: The section that the site's table of contents gains, just before "Internals".
+API_REFERENCES = """\
+## API reference
+
+- [Command reference](reference/command.md)
+- [Python reference](reference/python.md)
+- [Node.js reference](reference/node.md)
+- [Rust reference](reference/rust.md)
+
+"""
+
+#: mdBook's sidebar can list only pages, so this one leads to rustdoc.
+RUST_PAGE = """\
+# Rust reference
+
+The Rust API is documented in the crate itself, including each function's errors and cancel safety.
+
+**[Read it on this site.](../../rustdoc/leaselock/index.html)**
+"""
 
 SETTINGS = """\
 [book]
@@ -59,15 +82,29 @@ use-boolean-and = true
 "CHANGELOG.md" = { enable = false }
 "CONTRIBUTING.md" = { enable = false }
 "localstack" = { enable = false }
+"packaging" = { enable = false }
 "verify" = { enable = false }
 """
 
 
-def table_of_contents():
+def contents_with_references() -> str:
+    """Returns the site's version of docs/README.md."""
+    before, heading, after = CONTENTS.read_text().partition("## Internals\n")
+    return before + API_REFERENCES + heading + after
+
+
+def references() -> dict[Path, str]:
+    """Returns the text of each page that only the site has, by the path it would have in the repository."""
+    texts = {name: (GENERATED / name).read_text() for name in ["command.md", "python.md", "node.md"]}
+    texts["rust.md"] = RUST_PAGE
+    return {ROOT / "docs/reference" / name: text for name, text in texts.items()}
+
+
+def table_of_contents(contents):
     """Returns mdBook's SUMMARY.md, and the pages that it lists."""
     summary = "[leaselock](README.md)\n[Contents](docs/README.md)\n"
     pages = [ROOT / "README.md", CONTENTS]
-    for line in CONTENTS.read_text().splitlines():
+    for line in contents.splitlines():
         if line.startswith("## "):
             summary += f"\n{line[1:]}\n\n"
         elif item := re.match(r"- \[(.+?)\]\((\S+?\.md)\)", line):
@@ -112,7 +149,9 @@ def build_rustdoc():
 
 
 def main():
-    summary, pages = table_of_contents()
+    contents, generated = contents_with_references(), references()
+    summary, listed = table_of_contents(contents)
+    pages = [page for page in listed if page not in generated]
     linked = {path for page in pages for path in linked_files(page)}
     wanted = {*pages_for_users(), *(path for path in linked if path.suffix == ".md")}
     if unlisted := sorted(str(page.relative_to(ROOT)) for page in wanted - set(pages)):
@@ -121,13 +160,12 @@ def main():
     shutil.rmtree(BOOK, ignore_errors=True)
     for path in {*pages, *linked}:
         publish(path)
+    for page, text in {**generated, CONTENTS: contents}.items():
+        (SOURCES / page.relative_to(ROOT)).write_text(text)
     (SOURCES / "SUMMARY.md").write_text(summary)
     (BOOK / "book.toml").write_text(SETTINGS)
     for name in ["site.css", "site.js"]:
         shutil.copy(Path(__file__).with_name(name), BOOK)
-    # The rustdoc output isn't in the repository, so add the link only to the site's copy of the page.
-    with (SOURCES / RUST_PAGE).open("a") as page:
-        page.write("\n**[Read it on this site.](../../rustdoc/leaselock/index.html)**\n")
     subprocess.run(["mdbook", "build", BOOK], check=True)
     shutil.copytree(build_rustdoc(), SITE / "rustdoc")
     print(f"the site is in {Path('target/site/index.html')}")

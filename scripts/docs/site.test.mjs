@@ -126,9 +126,10 @@ test("a language that is chosen on one page is shown on the next", async () => {
   assert.match(await shownCode.getAttribute("class"), /language-rust/);
 });
 
-test("the reference leads to rustdoc", async () => {
+test("the table of contents leads to rustdoc", async () => {
   const tab = await openTab();
-  await visit(tab, "docs/reference/rust.html");
+  await visit(tab, "docs/README.html");
+  await tab.locator("main").getByRole("link", { name: "Rust reference" }).click();
   await tab.getByRole("link", { name: "Read it on this site" }).click();
   await tab.getByRole("heading", { name: "Crate leaselock" }).first().waitFor();
 });
