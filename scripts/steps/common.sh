@@ -73,9 +73,14 @@ run_interop() { # file options-of-pytest…
     LEASELOCK_COMMAND=$PWD/$leaselock pytest "tests/interop/$1" "${@:2}"
 }
 
-node_reference() ( # [--check]
+# Generates the site's references for the CLI, Python and Node.js in target/references. Call `use_python_package` and
+# `use_node_package` first.
+generate_references() (
     from_npm node-reference typescript@6.0.3
-    scripts/docs/node_reference.mjs "$@"
+    mkdir -p target/references
+    scripts/docs/command_reference.py "$leaselock" >target/references/command.md
+    scripts/docs/python_reference.py >target/references/python.md
+    scripts/docs/node_reference.mjs >target/references/node.md
 )
 
 # --- which suite runs a Rust test --------------------------------------------

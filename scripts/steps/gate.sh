@@ -77,7 +77,7 @@ node() { # [--slow]
     )
 }
 
-step documents "Runs the code blocks and transcripts of the documents, and checks the generated pages" \
+step documents "Runs the code blocks and transcripts of the documents, and generates the references" \
     suite=gate
 documents() (
     use_python_package
@@ -86,9 +86,7 @@ documents() (
     from_conda jq jq==1.8.2
     use_python_tools
     use_node_package
-    scripts/docs/command_reference.py --check "$leaselock"
-    scripts/docs/python_reference.py --check
-    node_reference --check
+    generate_references
     pytest -q -p no:cacheprovider scripts/docs/test_markdown_blocks.py
     scripts/docs/check_pages.py --command "$leaselock"
 )
@@ -112,15 +110,6 @@ step long-lists "Runs the recipes for long lists in each.md on odd names, a bad 
 long-lists() (
     use_python_package
     run_interop test_long_lists.py
-)
-
-step update-references "Generates the reference pages from the command's help and the comments of the two packages"
-update-references() (
-    use_python_package
-    scripts/docs/command_reference.py "$leaselock"
-    scripts/docs/python_reference.py
-    node/check.sh --javascript
-    node_reference
 )
 
 step short-simulation "Runs the first 30 seeds of the simulation, and 15 with batches" \

@@ -11,12 +11,17 @@ npm-packages() {
 # This step isn't in any suite, because `site-in-browser` runs it first.
 step site "Builds the documents into target/site, and checks their links"
 site() (
+    (
+        use_python_package
+        use_node_package
+        generate_references
+    )
     from_conda site-programs lychee==0.23.0 mdbook==0.5.2
     scripts/docs/build_site.py
     # Skip external links, so that the result depends only on this repository.
     local check=(lychee --offline --include-fragments --no-progress)
-    "${check[@]}" ./*.md 'docs/**/*.md' {python,node,verify,localstack,crates/*}/README.md \
-        {cli,python,node}/ARCHITECTURE.md
+    "${check[@]}" ./*.md 'docs/**/*.md' {python,node,verify,localstack,packaging,crates/*}/README.md \
+        examples/*.md {cli,python,node}/ARCHITECTURE.md
     # Error hints name pages and headings too.
     git grep -ohE 'docs/[a-z/-]+\.md(#[a-z0-9_-]+)?' -- src crates cli/src python/{src,leaselock} node/{src,ts} |
         sed 's|.*|- [link](../&)|' >target/links-in-code.md
