@@ -1,4 +1,4 @@
-# Publishes the packages for a tag. A manual run only builds and tests them. See docs/internals/releasing.md.
+# Publishes the packages for a tag. A manual run only builds and tests them. See packaging/README.md.
 name: release
 on:
   push:
@@ -247,3 +247,11 @@ jobs:
           git add Formula
           git -c user.name=leaselock -c user.email=leaselock@localhost commit --allow-empty -m "leaselock $GITHUB_REF_NAME"
           git push
+
+  site:
+    needs: github
+    permissions:
+      contents: read
+      pages: write
+      id-token: write
+    uses: ./.github/workflows/site.yml
