@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Creates the release packages in target/packages, for each platform that packaging/build.sh has compiled into
-# target/built. docs/internals/releasing.md lists the packages.
+# target/built. packaging/README.md lists the packages.
 #
 # Requires Debian or Ubuntu with buildah, and a static CLI build for this machine, which generates the man pages.
 # GITHUB_REPOSITORY names the repository whose releases the shell installer and Homebrew formula download from.
