@@ -1,4 +1,6 @@
-//! Models how the real clouds date their responses. See docs/internals/clouds.md for sources.
+//! Models how the real clouds date their responses.
+//!
+//! The sources are in `tests/support/src/bucket/cloud.rs`.
 
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
 //! A model of how stores throttle requests, shared by the bucket and the proxy.
 //!
-//! It's based mostly on the clouds' documentation and our own assumptions. See
-//! `docs/internals/clouds.md`.
+//! It's based mostly on the clouds' documentation and our own assumptions.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -52,6 +51,8 @@ impl Limits {
     };
     /// The totals are Amazon's documented limits per prefix. The 15 writes per second to one object
     /// are our assumption.
+    ///
+    /// <https://docs.aws.amazon.com/AmazonS3/latest/userguide/optimizing-performance.html>
     pub const S3: Self = Self {
         write_interval: Duration::from_nanos(1_000_000_000 / 15),
         burst: 2,
@@ -64,6 +65,8 @@ impl Limits {
     pub const STRICT_S3: Self = Self { counted: Counted::All, ..Self::S3 };
     /// Microsoft's documented limits for a blob and for an account. Azure counts reads against them
     /// too.
+    ///
+    /// <https://learn.microsoft.com/azure/storage/blobs/scalability-targets>
     pub const AZURE: Self = Self {
         write_interval: Duration::from_nanos(1_000_000_000 / 3000),
         burst: 3000,
@@ -73,6 +76,8 @@ impl Limits {
         status: 503,
     };
     /// Google's documented limits for a new bucket.
+    ///
+    /// <https://cloud.google.com/storage/quotas>
     pub const GCS: Self = Self {
         write_interval: SECOND,
         burst: 2,

@@ -1,5 +1,13 @@
-//! The permissions that each request needs on each cloud. See `docs/internals/clouds.md` for the
-//! sources.
+//! The permissions that each request needs on each cloud.
+//!
+//! None of these rules comes from a recording of a real cloud. Unless marked as assumed, they are
+//! documented by the provider:
+//!
+//! - <https://docs.aws.amazon.com/AmazonS3/latest/userguide/conditional-writes.html>
+//! - <https://docs.aws.amazon.com/AmazonS3/latest/userguide/conditional-delete-enforce.html>
+//! - <https://docs.aws.amazon.com/AmazonS3/latest/API/API_GetObject.html>
+//! - <https://learn.microsoft.com/rest/api/storageservices/authorize-with-azure-active-directory>
+//! - <https://cloud.google.com/storage/docs/access-control/iam-xml>
 
 use crate::bucket::Cloud;
 
@@ -56,7 +64,8 @@ impl Cloud {
             Self::S3 => on_s3(operation, key),
             Self::Azure => vec![on_key(format!("{CONTAINERS}/{}", on_azure(operation)))],
             Self::Google => {
-                // With a hierarchical namespace, a new object may need a new folder.
+                // With a hierarchical namespace, a new object may need a new folder (assumed, as
+                // the worse case).
                 let folders = (operation == Operation::Create)
                     .then(|| on_key("storage.folders.create".to_owned()));
                 let actions = on_google(operation).iter();
@@ -79,7 +88,12 @@ fn on_s3(operation: Operation, key: &str) -> Vec<Permission> {
     match operation {
         Operation::Read => vec![object("GetObject", None)],
         Operation::ReadVersion => vec![object("GetObjectVersion", None)],
-        // A miss counts as a listing whose prefix is the missing key.
+        // Without `ListBucket`, a miss gets 403 instead of 404. It appears to count as a listing
+        // whose prefix is the missing key, so a permission limited to a prefix is enough. Amazon
+        // doesn't document that, but Ceph copied the behaviour from S3, and a Kopia developer
+        // observed it:
+        // https://github.com/ceph/ceph/pull/68577
+        // https://github.com/kopia/kopia/pull/3072
         Operation::Miss | Operation::List => vec![Permission {
             resource: "arn:aws:s3:::BUCKET".to_owned(),
             ..object("ListBucket", Some(("s3:prefix", key)))
@@ -113,6 +127,7 @@ fn on_azure(operation: Operation) -> &'static str {
 fn on_google(operation: Operation) -> &'static [&'static str] {
     match operation {
         Operation::Read | Operation::ReadVersion => &["get"],
+        // `list` applies to the whole bucket. That a miss needs it is assumed, as the worse case.
         Operation::Miss | Operation::List => &["list"],
         Operation::Create => &["create"],
         // Google treats replacing an object as also deleting it.
