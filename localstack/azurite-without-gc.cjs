@@ -2,8 +2,10 @@
 // own code.
 //
 // Every ten minutes, Azurite stops serving requests while it removes content that no blob refers to. Every overwritten
-// record leaves such garbage, so after 12,000 writes the pause lasts minutes (see README.md). Test runs are short
-// enough that the garbage fits in memory.
+// record leaves such garbage, so the pause can last for minutes, which is long enough for leases to expire. Test runs
+// are short enough that the garbage fits in memory.
+//
+// If you start Azurite without this file, restart it before each test run that takes more than ten minutes.
 "use strict";
 
 const fs = require("node:fs");

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Checks the stores named by the LEASELOCK_TEST_* variables, or all running emulators if none of these is set. For each
 # store, it creates the `locks` bucket and then creates the same object twice. The store must reject the second write.
+# The requests are sequential, so this can't detect a server that checks the condition and writes in two separate steps.
 set -euo pipefail
 
 # shellcheck source-path=SCRIPTDIR source=lib.sh

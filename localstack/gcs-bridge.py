@@ -16,6 +16,15 @@ generation itself, while blocking other changes to the object.
 fake-gcs-server's 404 has no error code, so a client couldn't tell it from a proxy's own
 404. The bridge replaces it with Google's response. Everything else is forwarded unchanged.
 
+If you write a test for this emulator, keep three things in mind:
+
+- A conditional read of an unchanged object returns 200 with the whole object, never 304.
+- The ETag is the MD5 digest of the content. As on Google Cloud Storage, only the
+  generation distinguishes two writes with identical content.
+- Copies and multipart uploads don't work in the XML API.
+
+Usage:
+
     gcs-bridge.py --port 4444 --upstream 127.0.0.1:4443
 """
 
