@@ -2,8 +2,33 @@
 """Runs the documentation's code blocks as a reader would, and compares their output with what the pages show.
 
 Each page gets a fresh home directory, where its blocks run from top to bottom. `leaselock` is on PATH, and
-LEASELOCK_STORE points to an empty directory store. docs/internals/documents.md explains how each kind of block is
-handled.
+LEASELOCK_STORE points to an empty directory store. A block's language determines how it's tested:
+
+    console     Types each line starting with `$ ` into a shared shell, and compares the output with the lines that
+                follow.
+    sh, bash    Runs the block in the same shell. Every command must succeed.
+    python      Runs the block in a shared interpreter, so later blocks can use its variables.
+    js, ts      Type-checks the block, and runs it in Node.js as a separate ES module. A global `store` is already open.
+    rust        Checks that src/lib.rs includes the page. That makes the block a doctest, which `./test doc-tests` runs.
+    json, toml  Parses the block.
+    text        Nothing, since it isn't code.
+
+Fencing tokens, times, durations, ids, process ids and host names are normalised before output is compared. Small
+integers, such as exit codes, must match. Use `...` for any other variable text. On its own line, it matches any number
+of lines.
+
+To change how a block is tested, put an HTML comment on the line before it. Readers don't see these comments. Keep each
+on a line of its own: the test rejects a comment that is wrapped or isn't in this table.
+
+    file: NAME       Saves the block under this name, for later blocks to use.
+    output           The block must match the output of the preceding Python, JavaScript or TypeScript block.
+    copy of: PATH    The block must be an excerpt from this file, which has its own test.
+    tested by: PATH  This program extracts the block and runs it, usually in a real tool.
+    not run: REASON  Skips a block that needs a cloud account or installs software. The test prints how many it skipped.
+    run: COMMAND     Runs a hidden shell command, and needs no block. $CHECKOUT is the repository root.
+
+Tests also run on busy hosts, where any process may stall for seconds. Wherever a reader would just wait a moment, add a
+`run:` comment that waits for the condition, such as a lock being held.
 
 The Python interpreter running this script must be able to import leaselock, and the package in node/ must be built.
 """
@@ -342,7 +367,7 @@ def check_page(page, command):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--command", type=Path, required=True, help="the built leaselock command")
     parser.add_argument("pages", type=Path, nargs="*", help="by default, all pages for users")
     arguments = parser.parse_args()
