@@ -1,4 +1,26 @@
-# Runs `./test bucket` against a real cloud, which costs a few cents. See verify/README.md to set up authentication.
+# Runs `./test bucket` against a real cloud, which costs a few cents.
+#
+# It needs no stored access keys, because it authenticates with OpenID Connect (OIDC): GitHub gives the job a signed
+# token, which the cloud exchanges for short-lived credentials. The report is shown as the run's summary.
+#
+# To set up a cloud:
+#
+# 1. Create an empty bucket, and an identity that may only list, read, write and delete its objects.
+# 2. Make that identity trust the issuer https://token.actions.githubusercontent.com, but only for the subject of this
+#    repository's environment, such as `repo:OWNER/NAME:environment:aws`.
+# 3. Create the environment in the repository's settings, and restrict it to your main branch.
+# 4. Set BUCKET_URL and the variables below on the environment. They aren't secrets, but they do appear in the run's
+#    log.
+#
+# The environments, with their identities and variables:
+#
+#   aws      An IAM role that trusts GitHub as an identity provider, with the audience `sts.amazonaws.com`.
+#            AWS_ROLE_ARN, AWS_REGION
+#   google   A service account with the Storage Object User role. Add GitHub as a provider to a workload identity pool,
+#            and grant the subject the Workload Identity User role on that account.
+#            GOOGLE_IDENTITY_PROVIDER (the provider's full name), GOOGLE_SERVICE_ACCOUNT
+#   azure    An application with a federated credential and the Storage Blob Data Contributor role.
+#            AZURE_CLIENT_ID, AZURE_TENANT_ID, AZURE_STORAGE_ACCOUNT_NAME
 name: bucket
 on:
   workflow_dispatch:

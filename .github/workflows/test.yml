@@ -1,4 +1,4 @@
-# Tests every push. See verify/README.md for what runs on each platform.
+# Tests every push: all of `.ci/run` on Linux, and the library and the Python package on macOS and Windows.
 name: test
 on:
   push:
