@@ -1,6 +1,6 @@
 """Tests for the recipes and examples in the documentation. Most run them in third-party programs.
 
-Each file has a step in ./test that installs the programs it needs. verify/README.md lists the steps.
+Each file has a step in ./test that installs the programs it needs. `./test --list` describes the steps.
 """
 
 import shutil

@@ -3,6 +3,18 @@
 //! The checker sees every applied write and everything that users observe. It relies only on facts:
 //! the objects in the store, the status of each guard, and the true time.
 //!
+//! Besides the five guarantees, it tests invariants such as these:
+//!
+//! - A success is recorded only for work that ran to completion, for that key and period. No period
+//!   is skipped without a report, and no work starts beyond its caller's `max_attempts`.
+//! - An entry that has left a record never returns, and an ended ticket never reopens.
+//! - Unless a fault affects it, a waiter acquires a free lock, or a dead holder's lock, in time and
+//!   in order. Once the faults stop, every user gets every lock.
+//! - A distant holder keeps its lease if its TTL is long enough.
+//! - No holder trusts a pruned record.
+//! - A batch item is never held under two leases at once, and never reruns within its retention
+//!   period. Reports and `inspect` agree with the records.
+//!
 //! [`ledger`] holds the checker's state. Each of the other modules checks one group of guarantees.
 //! In those modules, a *user* is a simulated task that calls the library, and a *call* is one
 //! attempt by a user to acquire a lock or run some work. Other terms are defined in the vocabulary

@@ -19,8 +19,37 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// The history check recurses once per event, and steady traffic produces thousands in a row.
 const STACK_SIZE: usize = 256 << 20;
 
+const TIMELINE_HELP: &str = "\
+Reading a timeline:
+  Each line shows the true time in seconds, the process and the event. `u1` is a user (a task that
+  acquires locks), and `#8` is a request. Replays differ only in the names of tickets (waiters'
+  places in a queue), which contain the real host name and pid.
+
+  Read backwards from the violation. The plans below the timeline describe each process. Rates are
+  in millionths, so a clock with the rate 1080000 runs 8 % fast.
+
+  If the time jumps by 5,400 s, the run has pruners, and its users idle for that long to let the
+  records age. Each pruner start is a fault that shrinking can remove. Late deletes and creates
+  aren't, because world/pruning.rs chooses them when the request is sent.
+
+  If a `OncePlan` line follows the timeline, names starting with `delta` are keys, configured by
+  plan/keys.rs. Their records show the result, the failed attempts and the period. `r7` is the
+  result of call `c7`. A period's start is given in seconds of true time since the run began.
+
+  If a `BatchPlan` line follows the timeline, all users work on the batch `import`, configured by
+  plan/batch.rs. `c7` is a call to `each`, and its list contains item indices (plan/items.rs). A
+  line such as `u1 runs file 7` marks the start of an attempt.
+
+  If a `Scene` line follows the timeline, all processes contend for one lock on an uneven network,
+  and each process's plan has its own latency. plan/uneven.rs describes these scenes. Latencies and
+  stalls aren't faults, so shrinking doesn't remove them.
+
+  Every replay also draws its timeline (see --svg). Open it in a browser. Each user has a lane
+  showing when it waits and holds, with its process's requests below. Marks show the faults.";
+
 /// Simulates the library in virtual time, with faults, and checks its guarantees
 #[derive(Debug, Parser)]
+#[command(after_long_help = TIMELINE_HELP)]
 struct Arguments {
     /// How many seeds to run
     #[arg(long, default_value_t = STANDARD)]
