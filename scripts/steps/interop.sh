@@ -274,6 +274,8 @@ lock-events() (
     run_interop test_lock_events.py
 )
 
+# This step isn't in any suite, because it installs Ceph's daemons system-wide as root, in whichever version the
+# distribution has. Run it after changing the store check or how S3 errors are read.
 step ceph "Tests locks on a real Ceph; needs root on Debian or Ubuntu"
 ceph() {
     build

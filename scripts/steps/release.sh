@@ -279,6 +279,7 @@ packages() { # [--optimise]
     try_packages
 }
 
+# This step isn't in any suite, because `packages` runs the same tests on quicker builds.
 step full-packages "The same with optimised packages for Python and Node.js on x86-64, before a release" \
     emulators=minio packages="$packaging_tools"
 full-packages() { packages --optimise; }

@@ -52,6 +52,7 @@ step simulation "Runs the library in virtual time under faults, with 20,000 new 
     suite=verify
 simulation() { simulate_new_seeds 20000; }
 
+# This step isn't in any suite, because `simulation` already runs a fifth as many seeds.
 step full-simulation "The same with 100,000 new seeds, for a change of the protocol and before a release"
 full-simulation() { simulate_new_seeds 100000; }
 
@@ -121,6 +122,8 @@ bucket-rehearsal() {
     rehearse_bucket refusals secrets_in_errors leftovers failure ctrl_c minio
 }
 
+# This step isn't in any suite, because it makes several complete runs of minutes each, and tests verify/bucket rather
+# than the library. SeaweedFS serves only as a second real S3 server. docs/operate/stores.md says which version to use.
 step full-rehearsal "The same, and on Azurite, SeaweedFS and a store that throttles, for a change of verify/bucket" \
     emulators="$all_emulators"
 full-rehearsal() {
