@@ -52,13 +52,13 @@ jobs:
       - if: runner.os == 'macOS'
         run: |
           # `./test macos` reads this list, and type-checks the same tests.
-          packages=(--locked -p leaselock -p leaselock-check -p leaselock-directory -p leaselock-proto)
+          packages=(--locked -p leaselock -p leaselock-check -p leaselock-directory -p leaselock-io -p leaselock-proto)
           cargo nextest run "${packages[@]}" -E 'not binary(properties)'
           # These ignored tests need only openssl.
           cargo nextest run "${packages[@]}" --run-ignored only -E 'binary(it) & test(/(^|::)spellings::/)'
       - if: runner.os == 'Windows'
         run: |
-          cargo nextest run --locked -p leaselock -p leaselock-proto --lib --test it \
+          cargo nextest run --locked -p leaselock -p leaselock-io -p leaselock-proto --lib --test it \
             -E 'kind(lib) | test(conformance::memory::)'
           cargo build --locked -p leaselock-cli
 
