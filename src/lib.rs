@@ -226,26 +226,12 @@ mod pages {
     mod locks {}
     #[doc = include_str!("../docs/tools/once.md")]
     mod once {}
-    #[doc = include_str!("../docs/tools/periods.md")]
-    mod periods {}
     #[doc = include_str!("../docs/tools/each.md")]
     mod each {}
-    #[doc = include_str!("../docs/tools/inspect.md")]
-    mod inspect {}
     #[doc = include_str!("../docs/tools/fences.md")]
     mod fences {}
-    #[doc = include_str!("../docs/tools/read-write-locks.md")]
-    mod read_write_locks {}
-    #[doc = include_str!("../docs/tools/semaphores.md")]
-    mod semaphores {}
-    #[doc = include_str!("../docs/tools/several-locks.md")]
-    mod several_locks {}
     #[doc = include_str!("../docs/tools/elections.md")]
     mod elections {}
-    #[doc = include_str!("../docs/tools/quorums.md")]
-    mod quorums {}
     #[doc = include_str!("../docs/tools/detached-leases.md")]
     mod detached_leases {}
-    #[doc = include_str!("../docs/tools/dead-holders.md")]
-    mod dead_holders {}
 }

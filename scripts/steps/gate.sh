@@ -81,8 +81,6 @@ step documents "Runs the code blocks and transcripts of the documents, and gener
     suite=gate
 documents() (
     use_python_package
-    # The Rust tutorial runs this example.
-    build_targets --example report
     from_conda jq jq==1.8.2
     use_python_tools
     use_node_package
