@@ -19,6 +19,7 @@ use object_store::path::Path;
 use proto::record::Kind;
 use proto::types::error::{Error, ErrorKind, Result};
 use proto::types::holder::HolderId;
+#[cfg(feature = "__internals")]
 use proto::types::rng::SeededRandomness;
 use tokio::sync::oneshot;
 
@@ -943,6 +944,7 @@ impl StoreBuilder {
 
     /// Makes all randomness deterministic. Use this only in simulations: in production, nonces and
     /// ids must never repeat.
+    #[cfg(feature = "__internals")]
     #[doc(hidden)]
     pub fn seed(mut self, seed: u64) -> Self {
         self.options.rng = Arc::new(SeededRandomness::new(seed));
