@@ -33,13 +33,15 @@ dependencies() {
     fi
 }
 
-step lints "Builds the library, the command, the bindings, the simulation and their tests, with clippy as the compiler" \
+step lints "Lints all Rust targets, and builds those that the later steps need" \
     suite=gate
 lints() {
     # Leave this set for the later steps, or they would recompile our code.
     export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/clippy.sh
-    build_targets --lib --bin={leaselock,fault-proxy,leaselock-sim} --example report
+    build_targets --lib --bin={leaselock,fault-proxy,leaselock-sim}
     cargo test -q "${workspace[@]}" "${gate_targets[@]}" --no-run
+    # Only check the remaining targets, which is quicker than building them.
+    cargo check -q "${workspace[@]}" --all-targets
 }
 
 step tests "Runs the quick Rust tests of the library and the command that the short suite leaves out" \

@@ -46,13 +46,16 @@ morning-after() (
     LEASELOCK_COMMAND=$PWD/$leaselock command node --test tests/interop/status_page.test.mjs
 )
 
-step more-lints "Runs clippy on what the gate does not build, and on the library with each feature alone" \
+step more-lints "Runs clippy on the library with each feature alone, and builds the fuzz package" \
     suite=release
 more-lints() {
     local feature
-    cargo clippy -q "${workspace[@]}" --all-targets -- -D warnings
     cargo clippy -q -p leaselock -- -D warnings
     for feature in aws azure gcp schedule; do cargo clippy -q -p leaselock --features "$feature" -- -D warnings; done
+    # Only running the fuzzers needs a nightly compiler. Start from our lock file, because the package has none.
+    cp Cargo.lock verify/fuzz
+    RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/clippy.sh \
+        cargo build -q --manifest-path verify/fuzz/Cargo.toml --target-dir target/fuzz
 }
 
 # Type-checks the library, the CLI and both bindings for another operating system.
