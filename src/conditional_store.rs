@@ -269,9 +269,9 @@ mod tests {
 
     use leaselock_io::backend::{Backend, OpenedStore};
     use leaselock_io::runtime::clock::SystemClock;
-    use leaselock_io::runtime::rng::SystemRandomness;
     use leaselock_io::transport::Transport;
     use proto::types::error::ErrorKind;
+    use proto::types::rng::SeededRandomness;
 
     use super::*;
 
@@ -313,7 +313,7 @@ mod tests {
                 ..OpenedStore::custom(FailsToDelete(answer).into_object_store(), Path::default())
             };
             let transport =
-                Transport::new(opened, Arc::new(SystemClock), Arc::new(SystemRandomness));
+                Transport::new(opened, Arc::new(SystemClock), Arc::new(SeededRandomness::new(1)));
 
             let error =
                 transport.delete(&Path::from("x"), Duration::from_secs(5)).await.unwrap_err();

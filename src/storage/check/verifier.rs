@@ -880,11 +880,13 @@ impl CheckResults {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use leaselock_io::backend::OpenedStore;
     use leaselock_io::runtime::clock::SystemClock;
-    use leaselock_io::runtime::rng::SystemRandomness;
     use object_store::memory::InMemory;
     use object_store::path::Path;
+    use proto::types::rng::SeededRandomness;
 
     use super::*;
 
@@ -939,7 +941,8 @@ mod tests {
     #[tokio::test]
     async fn short_check_does_not_verify_a_store() {
         let opened = OpenedStore::custom(Arc::new(InMemory::new()), Path::default());
-        let transport = Transport::new(opened, Arc::new(SystemClock), Arc::new(SystemRandomness));
+        let transport =
+            Transport::new(opened, Arc::new(SystemClock), Arc::new(SeededRandomness::new(1)));
         let verifier = Verifier::of_own_client("InMemory");
 
         verifier.ensure_basic_check(&transport).await.unwrap();
