@@ -1,4 +1,4 @@
-"""Tests the "Reprocess files that change" recipe in docs/tools/each.md by delivering files to it.
+"""Tests docs/recipes/each-changed-files by delivering files to it.
 
 A control runs the recipe with one precaution removed, to show that the scenario needs that precaution.
 `./test changing-files` installs rsync and starts MinIO.
@@ -9,12 +9,11 @@ import signal
 from xml.etree import ElementTree
 
 import pytest
-from markdown_blocks import blocks_tested_by
 
-from checks import changed, expect, wait_for
+from checks import ROOT, changed, expect, wait_for
 from two_hosts import TwoHosts
 
-[RECIPE] = (block.code for block in blocks_tested_by(__file__, "tools/each.md"))
+RECIPE = (ROOT / "docs/recipes/each-changed-files").read_text()
 
 #: Replaces one file's rows in the table. Between the read and the write, it blocks while the file `stall-ROWS` exists.
 LOAD_SH = """#!/bin/sh
@@ -121,7 +120,7 @@ class TestDeliveries(TwoHosts):
             self.rerun(recipe)
         expect(self.table(), {"a.csv": "good" if recipe == RECIPE else "bad"}, "the table")
 
-    def test_old_folder_that_is_moved_back_is_skipped_as_the_page_warns(self):
+    def test_old_folder_that_is_moved_back_is_skipped_as_the_header_warns(self):
         self.deliver("good", "day/a.csv")
         self.rerun(RECIPE)
         (self.home / "in/day").rename(self.home / "good")
@@ -181,7 +180,7 @@ class TestDeliveries(TwoHosts):
 
     @pytest.mark.parametrize(("fields", "expected"), [(["ETag", "LastModified"], "good"), (["ETag"], "bad")])
     def test_last_good_object_is_uploaded_again(self, fields, expected):
-        """Runs the page's pipeline on a bucket listing instead of the output of `find`."""
+        """Runs the recipe's pipeline on a bucket listing instead of the output of `find`."""
         recipe = changed(RECIPE, r"find in/ .* &&", r'printf "%s in/a.csv\\0" "$VERSION" &&')
         for rows in ["good", "bad", "good"]:
             self.request("PUT", "in/a.csv", rows.encode())

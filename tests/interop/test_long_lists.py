@@ -1,4 +1,4 @@
-"""Tests the recipes in "Split long lists into chunks" in docs/tools/each.md.
+"""Tests docs/recipes/each-in-chunks and docs/recipes/each_in_chunks.py.
 
 The leaselock Python package must be importable.
 """
@@ -10,9 +10,11 @@ import sys
 import unittest
 
 import pytest
-from markdown_blocks import blocks_tested_by
 
-SHELL, PYTHON = (block.code for block in blocks_tested_by(__file__, "tools/each.md"))
+from checks import ROOT, changed
+
+SHELL = (ROOT / "docs/recipes/each-in-chunks").read_text()
+PYTHON = (ROOT / "docs/recipes/each_in_chunks.py").read_text()
 
 #: File names that a shell, xargs or a newline-separated list would split, expand or drop.
 ODD_NAMES = [
@@ -40,11 +42,6 @@ for file; do
 done
 """
 LOAD_PY = """
-import os
-import leaselock
-
-store = leaselock.open(os.environ["LEASELOCK_STORE"])
-
 def load(file):
     assert os.path.getsize(f"in/{file}") == 0
     with open("loaded", "ab") as log:
@@ -134,7 +131,7 @@ class InTheShell(Workers):
 
 
 class InPython(InTheShell):
-    command = (sys.executable, "-c", LOAD_PY + PYTHON)
+    command = (sys.executable, "-c", LOAD_PY + changed(PYTHON, "from my_job import load", ""))
 
 
 class WithSubfolders(Workers):

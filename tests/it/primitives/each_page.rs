@@ -1,4 +1,4 @@
-//! Tests the graceful shutdown example in `docs/tools/each.md`, which is a copy of
+//! Tests the graceful shutdown example in the documentation of `Each::start`, which is a copy of
 //! [`import_until`].
 
 use std::cell::{Cell, RefCell};
