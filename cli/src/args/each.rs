@@ -13,7 +13,11 @@ pub(crate) struct EachArgs {
     /// Run N items concurrently
     ///
     /// N is from 1 to 1000, and applies only to this call. If it is more than 1, CMD writes to
-    /// pipes and its output is line-buffered.
+    /// pipes and its output is line-buffered. Killing leaselock can then lose the last lines from
+    /// finished items, so have each item save its own results.
+    ///
+    /// On a bucket, each job waits for the store between items, so short items need more jobs than
+    /// cores. For one GPU per item, start one call per GPU.
     #[arg(short, long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = value_parser!(u16).range(1..=1000))]
     pub(crate) jobs: u16,
@@ -25,7 +29,9 @@ pub(crate) struct EachArgs {
     /// Give up on an item after N attempts across calls
     ///
     /// Every attempt that fails, crashes or is interrupted counts, on any host. A worker whose own
-    /// attempts are failing leaves an item's last attempt to other workers.
+    /// attempts are failing leaves an item's last attempt to other workers. With several jobs, a
+    /// crashed item's last attempt runs alone, so it waits until no other item is running on any
+    /// host.
     ///
     /// Without a limit, every call whose other items succeed tries a failed item. After that, the
     /// item is left for a later call.
@@ -43,6 +49,10 @@ pub(crate) struct EachArgs {
     ///
     /// Exit with 75 if other calls are running all the remaining items. If a worker dies, its item
     /// is taken over only if some call is still waiting, or if you rerun the command.
+    ///
+    /// Schedulers treat 75 as a failure, so if one worker waits, append `|| [ $? = 75 ]` to the
+    /// other workers' commands. If you repeat the call on several hosts, look for a hung item only
+    /// if no call on any host has exited with 0 for a long time.
     #[arg(long)]
     pub(crate) no_wait: bool,
 
@@ -74,7 +84,7 @@ pub(crate) struct EachArgs {
     /// How long an item counts as done [default: forever]
     ///
     /// Make this long enough to cover the batch and all its reruns, or finished items will run
-    /// again.
+    /// again. Failed attempts never expire.
     #[arg(long, value_name = "DUR", value_parser = time_limit)]
     #[arg(default_value = FOREVER, hide_default_value = true)]
     #[arg(hide_short_help = true)]
