@@ -149,7 +149,7 @@ export class Each {
    *
    * Each item follows the rules of `Once.run`, so a crash can cause it to run again. However, the work's result isn't
    * stored, and an unread `ReadableStream` counts as unfinished. If the work throws for one item, the other items
-   * continue.
+   * continue. If the process exits with 0 before the call has ended, its exit code becomes 1.
    *
    * @throws {ItemsFailedError} The batch gave up on some items, or reached `maxFailures`.
    * @throws {UnavailableError} The store kept failing for too long. Call `run` again to resume.

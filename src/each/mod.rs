@@ -337,6 +337,39 @@ impl Each {
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// To shut down gracefully, let the work finish and stop between items, as below. To process
+    /// items concurrently, run several of these loops with `join_all`.
+    ///
+    /// ```
+    /// /// Returns `false` if it has stopped before the end of the batch.
+    /// async fn import_until(
+    ///     each: &leaselock::each::Each,
+    ///     files: &[&str],
+    ///     load: impl AsyncFn(&str) -> std::io::Result<()>,
+    ///     sigterm: impl Future<Output = ()>,
+    /// ) -> leaselock::Result<bool> {
+    ///     let mut sigterm = std::pin::pin!(sigterm);
+    ///     let mut batch = each.start(files)?;
+    ///     loop {
+    ///         let next = tokio::select! {
+    ///             biased; // or another item could begin after the signal
+    ///             () = &mut sigterm => return Ok(false),
+    ///             next = batch.next() => next?,
+    ///         };
+    ///         let Some(leaselock::each::Claim { item, run, .. }) = next else { break };
+    ///         if let Err(error) = run.with(async |_| load(&item).await).await {
+    ///             eprintln!("{item}: {error}");
+    ///         }
+    ///     }
+    ///     batch.report().into_result()?; // fails if an item has failed
+    ///     Ok(true)
+    /// }
+    /// ```
+    ///
+    /// **Await [`Store::shutdown`](crate::Store::shutdown) before `main` returns,** whatever the
+    /// result. The signal may have arrived while an item was being claimed. Without the shutdown,
+    /// that claim would expire and count as an attempt, even though the work never started.
     pub fn start(&self, items: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Batch> {
         let items = Items::new(items)?;
         self.validate(&items)?;

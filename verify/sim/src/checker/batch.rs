@@ -273,7 +273,7 @@ impl Checker {
             call.list.iter().filter(|item| !recorded.contains(item)).collect();
 
         // A call can miss a `forget` or a deletion until it shows up in the store's listing. See
-        // docs/tools/each.md.
+        // docs/concepts/guarantees.md.
         if let Some(hidden) = self.batch.hidden_erasures.get(&number) {
             if report.done + missing.len() > call.list.len() {
                 self.counts.add("each: erasures hidden by a stale listing");
