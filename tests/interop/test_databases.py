@@ -1,23 +1,25 @@
-"""Tests the SQL fence from docs/tools/fences.md on real databases, along with controls that omit its precautions.
+"""Tests docs/recipes/sql_fence.py on real databases, along with controls that omit its precautions.
 
 We change only the recipe's connection and its parameter syntax. `./test databases` installs the servers.
 """
 
 import os
 import shutil
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import duckdb
 import psycopg
 import pymysql
 import pytest
-from markdown_blocks import blocks_of
 from stores import free_ports
 
 from checks import PATIENCE, ROOT, changed, wait_for
 
-BLOCKS = blocks_of(ROOT / "docs/tools/fences.md")
-RECIPE, OUTPUT = [block.code for block in BLOCKS if block.heading == "Databases and services"]
+FILE = ROOT / "docs/recipes/sql_fence.py"
+RECIPE = FILE.read_text()
+OUTPUT = "7 debited\n8 debited\n7 refused, because a later holder has been here\n8 debited\n"
 #: As large as a real fencing token.
 TOKEN = 1_798_000_000_000_000
 
@@ -92,6 +94,10 @@ def value_of(cursor, query):
 
 def debited_tokens(capsys):
     return [int(line.split()[0]) for line in capsys.readouterr().out.splitlines() if line.endswith("debited")]
+
+
+def test_only_the_former_holder_is_refused_on_sqlite():
+    assert subprocess.check_output([sys.executable, FILE], text=True) == OUTPUT
 
 
 @pytest.mark.parametrize("autocommit", [False, True])

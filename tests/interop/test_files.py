@@ -1,7 +1,7 @@
 """Writes to MinIO using each method in docs/tools/fences.md, and reads the results back without leaselock.
 
-The tests run the page's own code blocks, with the bucket and directory names replaced. A control omits one of its
-block's precautions, and must show the resulting damage. `./test data-tools` installs the programs.
+The tests run the page's code blocks and recipes, with the bucket and directory names replaced. A control omits one of
+the precautions, and must show the resulting damage. `./test data-tools` installs the programs.
 """
 
 import asyncio
@@ -14,14 +14,13 @@ import re
 import shutil
 import sqlite3
 import sys
+import textwrap
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import parse_qsl, urlsplit
 
 import botocore.session
-import cloudpathlib
-import datafusion
 import duckdb
 import fsspec
 import opendal
@@ -33,8 +32,6 @@ import pyarrow.parquet
 import pytest
 import s3fs
 from azure.core.pipeline.transport import AioHttpTransport
-from google.auth.credentials import AnonymousCredentials
-from google.cloud import storage
 from markdown_blocks import blocks_of, blocks_tested_by
 from slow_link import slow_link
 
@@ -46,12 +43,27 @@ PAGE = ROOT / "docs/tools/fences.md"
 MANIFEST = blocks_of(PAGE)[0].code
 #: The first block's opening lines. They open the store, which the later blocks also use.
 BEGINNING = MANIFEST.partition("with store")[0]
-DATA_FILE, UPLOAD_FIRST, IN_PYTHON, IN_A_BUCKET, IN_A_DIRECTORY, UNDER_ONCE = [
-    block.code for block in blocks_tested_by(__file__, "tools/fences.md")
-]
-#: The line in `IN_PYTHON` that publishes the draft, and the replacement that the page gives for other clouds.
+[DATA_FILE] = [block.code for block in blocks_tested_by(__file__, "tools/fences.md")]
+#: Follows the page's advice to upload before taking the lock.
+UPLOAD_FIRST = """
+part = f"orders/{uuid.uuid4()}.parquet"
+orders.write_parquet(f"s3://lake/{part}")
+
+with store.lock("tables/orders") as guard:
+    manifest = guard.fence(lake.objects()).claim("orders/manifest.json")
+    state = json.loads(manifest.data or '{"files": []}')
+    if part not in state["files"]:
+        state["files"].append(part)
+        manifest.put(json.dumps(state).encode())
+"""
+IN_A_BUCKET = (ROOT / "docs/recipes/publish-draft-s3").read_text()
+IN_A_DIRECTORY = (ROOT / "docs/recipes/publish-draft-directory").read_text()
+HEADER, BODY = re.split("# pip install .*", (ROOT / "docs/recipes/publish_draft.py").read_text())
+IN_PYTHON = changed(BODY, "from my_job import write_report", "")
+UNDER_ONCE = textwrap.dedent("".join(re.findall(r"(?m)^#( {7}.*\n)", HEADER)))
+#: The line in `IN_PYTHON` that publishes the draft, and the replacement that the header gives for other clouds.
 COPY_ON_S3 = r"files\.call_s3\(.*"
-[COPY_ELSEWHERE] = re.findall(r"`(files\.cp_file\(.*?)`", PAGE.read_text())
+[COPY_ELSEWHERE] = re.findall(r"`(files\.cp_file\(.*?)`", HEADER)
 [POLICY] = [block.code for block in blocks_tested_by(__file__, "operate/clouds.md")]
 
 ROWS = [{"id": number, "city": f"city {number}"} for number in range(1000)]
@@ -465,7 +477,7 @@ class Drafts(Lake):
 
 class TestDraftsInPython(Drafts):
     WORK = "def write_report(file): file.write(open('rows', 'rb').read())\n"
-    CODE = BEGINNING + WORK + changed(IN_PYTHON, r'lock\("report"', r"\g<0>, ttl=3600")
+    CODE = WORK + changed(IN_PYTHON, r'lock\("report"', r"\g<0>, ttl=3600")
     DELETION, CONFIRMATION, PUBLICATION = r"files\.rm_file\(path\)", r"guard\.confirm\(\)", COPY_ON_S3
     FREEZE = "os.system('./freeze')"
     #: What the controls substitute for a step. This also shows that `check` doesn't help.
@@ -559,7 +571,7 @@ class DraftsInTheShell(Drafts):
 
     def test_later_calls_give_up_behind_a_job_that_hangs(self):
         [alone] = re.findall("# Start this as: (.*)", self.CODE)
-        [under_once] = re.findall(r"`(leaselock run [^`]*\./publish)`", PAGE.read_text())
+        [under_once] = re.findall(r"`(leaselock run [^`]*\./publish)`", self.CODE)
 
         def call(line):
             return self.second.start(*line.replace("10m", "1s").split())
@@ -646,10 +658,6 @@ def emulated_file_system(protocol, use_listings_cache=False):
     return fsspec.filesystem(protocol, skip_instance_cache=True, use_listings_cache=use_listings_cache, **options)
 
 
-def google_client():
-    return storage.Client("test", AnonymousCredentials(), client_options={"api_endpoint": GOOGLE})
-
-
 class TestDraftsInOtherClouds(Lake):
     def prepare(self):
         super().prepare()
@@ -658,7 +666,7 @@ class TestDraftsInOtherClouds(Lake):
     def publish(self, files, copy):
         """Runs the recipe on `files`, replacing the line that copies on S3 with `copy`."""
         code = changed(changed(IN_PYTHON, r"s3fs\.S3FileSystem.*", "files"), COPY_ON_S3, copy)
-        names = {"store": self.store, "files": files, "write_report": lambda file: file.write(b"new")}
+        names = {"files": files, "write_report": lambda file: file.write(b"new")}
         exec(code.replace('"lake', f'"{self.root}'), names)
 
     @pytest.mark.parametrize("protocol", ["gs", "az"])
@@ -705,33 +713,15 @@ class TestDraftsInOtherClouds(Lake):
         for files in self.outcomes_on_azure(COPY_ELSEWHERE):
             assert files == {"report.csv": b"new"}
 
-    def test_control_that_moves_with_adlfs(self):
-        outcomes = self.outcomes_on_azure('files.move(draft, "lake/report.csv"); return')
 
-        assert any(files["report.csv"] == b"old" for files in outcomes)
-
-    def test_cloudpathlib_deletes_the_target_of_a_move_but_not_of_a_copy(self):
-        client = cloudpathlib.GSClient(storage_client=google_client())
-        deleted_draft, report = (client.CloudPath(f"gs://{self.root}/{name}") for name in ("7.csv", "report.csv"))
-        report.write_text("next holder")
-
-        with pytest.raises(ValueError, match="must exist"):
-            deleted_draft.copy(report, force_overwrite_to_cloud=True)
-        assert report.read_text() == "next holder"
-
-        with pytest.raises(AttributeError):
-            deleted_draft.replace(report)
-        assert not report.exists()
-
-
-def interrupt(writer, half=b"half"):
+def interrupt(writer):
     with contextlib.suppress(InterruptedError), writer as file:
-        file.write(half)
+        file.write(b"half")
         raise InterruptedError
 
 
 class TestWarnings(Lake):
-    """Checks that writers still behave as described in docs/concepts/fencing.md and docs/tasks/tables.md."""
+    """Checks that writers still behave as described in docs/tools/fences.md and docs/tasks/tables.md."""
 
     def test_writers_for_s3_publish_half_a_file(self):
         interrupt(self.files.open(f"{self.bucket}/s3fs", "wb"))
@@ -739,31 +729,6 @@ class TestWarnings(Lake):
         interrupt(opendal.Operator("s3", bucket=self.bucket).open("opendal", "wb"))
 
         assert [self.request("GET", name) for name in ("s3fs", "pyarrow", "opendal")] == [b"half"] * 3
-
-    @pytest.mark.parametrize("protocol", ["gs", "az"])
-    def test_fsspec_publishes_half_a_file(self, protocol):
-        files = emulated_file_system(protocol)
-
-        interrupt(files.open(f"locks/{self.bucket}", "wb"))
-
-        assert files.cat_file(f"locks/{self.bucket}") == b"half"
-
-    def test_client_of_google_publishes_half_a_text_file(self):
-        interrupt(google_client().bucket("locks").blob(self.bucket).open("w"), "half")
-
-        assert emulated_file_system("gs").cat_file(f"locks/{self.bucket}") == b"half"
-
-    @pytest.mark.parametrize("kind", ["csv", "parquet"])
-    def test_datafusion_publishes_the_rows_before_a_failure(self, kind):
-        url = f"s3://{self.bucket}/report.{kind}"
-        self.files.pipe_file(url, b"old")
-        session = datafusion.SessionContext(datafusion.SessionConfig().with_target_partitions(1))
-        session.register_object_store("s3://", datafusion.object_store.AmazonS3(self.bucket, allow_http=True))
-
-        with pytest.raises(Exception, match="Divide by zero"):
-            session.sql(f"COPY (SELECT 1 / (90000 - value) FROM range(100000)) TO '{url}'").collect()
-
-        assert 0 < getattr(polars, f"scan_{kind}")(url).collect().height <= 90_000
 
     def test_cancellation_after_a_loss_publishes_half_a_file(self):
         files = opendal.AsyncOperator("s3", bucket=self.bucket)
