@@ -67,6 +67,9 @@ export class Objects {
   /**
    * Creates an object without taking a lock.
    *
+   * A delayed request can recreate an object that has since been deleted. The call sends a single request, and needs
+   * two copies of the data in memory.
+   *
    * @throws {LeaselockError} With the code "AlreadyExists" if the object already exists.
    * @throws {UnconfirmedError} The object may or may not have been written.
    */
@@ -87,6 +90,11 @@ export class Objects {
  * On S3, `claim`, `put` and `putFenced` add whitespace to the content. They therefore reject with the code
  * "InvalidOptions" unless the content is a JSON object or array, or JSON Lines of objects or arrays. For other formats,
  * write each file under a new name with `putNew`, or see `allowPadding` in `ObjectsOptions`.
+ *
+ * Padding turns empty content into a line of whitespace, which many JSON Lines readers reject. YAML parsers may reject
+ * its tabs.
+ *
+ * In a directory store, a fence can't claim a plain file.
  */
 export class Fence {
   /** The fencing token that this fence marks objects with. */
@@ -106,7 +114,7 @@ export class Fence {
   }
 
   /**
-   * Creates an object, such as a data file under a new name.
+   * Creates an object, such as a data file under a new name. The limits of `Objects.putNew` apply.
    *
    * @throws {LeaselockError} With the code "AlreadyExists" if the object already exists.
    */

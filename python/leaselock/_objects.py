@@ -46,6 +46,10 @@ class Objects:
     def put_new(self, path: str, data: Bytes) -> None:
         """Create an object without taking a lock.
 
+        A delayed request can recreate an object that has since been deleted.
+        The call sends a single request, and needs two copies of the data in
+        memory, or three for a buffer other than `bytes`.
+
         Raises `AlreadyExists` if the object exists.
         """
         wait(self._handle().put_new(path, to_bytes(data)))
@@ -153,6 +157,11 @@ class Fence:
     therefore raise `InvalidOptions` unless the content is a JSON object or
     array, or JSON Lines of those. For other formats, write each file under a
     new name with `put_new`, or see `allow_padding` in `Store.objects`.
+
+    Padding turns empty content into a line of whitespace, which many JSON Lines
+    readers reject. YAML parsers may reject its tabs.
+
+    In a directory store, a fence can't claim a plain file.
     """
 
     __slots__ = ("__weakref__", "_handle")
@@ -166,7 +175,10 @@ class Fence:
         return checked(self._handle.token)
 
     def put_new(self, path: str, data: Bytes) -> None:
-        """Create an object. Raises `AlreadyExists` if the object exists."""
+        """Create an object, with the same limits as `Objects.put_new`.
+
+        Raises `AlreadyExists` if the object exists.
+        """
         wait(self._handle.put_new(path, to_bytes(data)))
 
     def put_new_async(self, path: str, data: Bytes) -> Coroutine[Any, Any, None]:

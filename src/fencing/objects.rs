@@ -78,6 +78,13 @@ const NO_TOKEN: FencingToken = FencingToken::ZERO;
 /// files under new names with [`put_new`](crate::fencing::Fence::put_new), which adds no padding.
 /// See also [`allow_padding`](Self::allow_padding) and
 /// [`etags_are_unique`](Self::etags_are_unique).
+///
+/// Empty content becomes a line of whitespace, which many JSON Lines readers reject, so keep at
+/// least one line in those files. Don't read padded JSON with a YAML parser, which may reject the
+/// tabs.
+///
+/// **In a directory store**, each object is a subdirectory whose name ends in `#`, so only this
+/// library can read it. A fence can't claim a plain file.
 #[derive(Clone)]
 pub struct Objects {
     access: ObjectAccess,
@@ -247,6 +254,8 @@ impl Objects {
     ///
     /// This costs one write and needs no lock. If the write is applied but its response is lost,
     /// the call recognises its own write and succeeds.
+    ///
+    /// A delayed request can recreate an object that has since been deleted, even through a fence.
     ///
     /// # Errors
     /// - [`AlreadyExists`](ErrorKind::AlreadyExists): the object already exists.
