@@ -98,14 +98,7 @@ nightly-batch() {
     run_interop test_nightly_batch.py
 }
 
-step daily-prefixes "Runs the recipe with one prefix for each day in each.md across midnight, and with late files" \
-    suite=gate
-daily-prefixes() {
-    build
-    run_interop test_daily_prefixes.py
-}
-
-step long-lists "Runs the recipes for long lists in each.md on odd names, a bad file and a list that changes" \
+step long-lists "Runs the two recipes that split a list into chunks on odd names, a bad file and a list that changes" \
     suite=gate
 long-lists() (
     use_python_package

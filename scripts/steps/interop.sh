@@ -89,7 +89,7 @@ moving() {
     )
 }
 
-step changing-files "Runs the recipe for files that change beside rsync, and its advice for buckets on MinIO" \
+step changing-files "Runs the recipe each-changed-files beside rsync, and its advice for buckets on MinIO" \
     suite=interop emulators=minio
 changing-files() {
     build
@@ -114,9 +114,9 @@ data-tools() {
         from_conda jq jq==1.8.2
         # The AWS CLI gets its own environment, so that its dependencies can't conflict with those of s3fs.
         from_pypi aws-command awscli==1.46.2
-        from_pypi file-tools adlfs==2026.8.0 cloudpathlib==0.26.0 datafusion==55.0.0 duckdb==2.0.1 gcsfs==2026.12.0 \
-            google-cloud-storage==3.17.1 opendal==0.47.12 polars==2.2.0 psutil==7.2.2 pyarrow==26.0.1 "$pinned_pytest" \
-            "$(sed -n 's/^# pip install //p' docs/tools/fences.md)"
+        from_pypi file-tools adlfs==2026.8.0 duckdb==2.0.1 gcsfs==2026.12.0 \
+            opendal==0.47.12 polars==2.2.0 psutil==7.2.2 pyarrow==26.0.1 "$pinned_pytest" \
+            "$(sed -n 's/^# pip install //p' docs/recipes/publish_draft.py)"
         run_interop test_files.py
     )
 }
@@ -141,7 +141,7 @@ pipeline() {
     )
 }
 
-step databases "Runs the fence in SQL on PostgreSQL, MariaDB and DuckDB" \
+step databases "Runs the recipe sql_fence.py on SQLite, PostgreSQL, MariaDB and DuckDB" \
     suite=interop packages="mariadb-server-core util-linux"
 databases() (
     from_conda postgres postgresql==18.6
