@@ -1,4 +1,4 @@
-//! Tests the Rust examples in `docs/tasks/testing.md`.
+//! Tests the Rust example in `docs/tasks/testing.md`, and the same code with a busy lock.
 
 use std::time::Duration;
 
@@ -14,19 +14,19 @@ async fn export(store: &Store, job: impl Future<Output = ()>) -> leaselock::Resu
 }
 
 #[tokio::test]
-async fn export_gives_up_if_another_one_runs() {
-    let fake = FakeStore::new().skip_waits();
-    let _busy = fake.make_busy("export").await.unwrap();
-
-    let error = export(fake.store(), async {}).await.unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Busy);
-}
-
-#[tokio::test]
 async fn export_stops_when_its_lease_is_lost() {
     let fake = FakeStore::new();
     let work = async { fake.lose_lease("export").await.unwrap() };
 
     let error = export(fake.store(), work).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Lost);
+}
+
+#[tokio::test]
+async fn export_gives_up_if_another_one_runs() {
+    let fake = FakeStore::new().skip_waits();
+    let _busy = fake.make_busy("export").await.unwrap();
+
+    let error = export(fake.store(), async {}).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Busy);
 }
