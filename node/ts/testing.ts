@@ -17,7 +17,8 @@ export interface FakeStoreOptions {
    * Whether to skip waits that the test has made hopeless. Defaults to true.
    *
    * The clock jumps ahead while your code waits with a timeout for a lock that `otherProcess` holds, or waits for the
-   * store during an outage. Pass false if the test needs to act during such a wait.
+   * store during an outage. Pass false if the test needs to act during such a wait. All other waits take real time
+   * unless you call `advance`.
    */
   skipWaits?: boolean | undefined;
 }
@@ -34,6 +35,8 @@ const fakeOf = new WeakMap<NativeStore, NativeFakeStore>();
  * A new, empty in-memory store that lets tests simulate rare situations: a busy lock, a lost lease or an outage.
  *
  * Only the storage and the clock are fake. Jest and Vitest fake timers don't affect this clock, so use `advance`.
+ * The clock also runs at normal speed, so if you assert that something has *not* happened yet, leave a few seconds of
+ * margin for slow machines.
  *
  * ```ts
  * await using fake = new FakeStore();

@@ -12,7 +12,8 @@ lets a test trigger each of these, and advance the clock.
 False
 
 With pytest, use the `fake_store` fixture that comes with the package. This
-module itself doesn't require pytest.
+module itself doesn't require pytest. If a module needs its store at import
+time, for example for `@store.once`, patch `leaselock.open` before importing it.
 """
 
 from __future__ import annotations
@@ -58,6 +59,11 @@ class FakeStore:
     waiter makes every poll that it would have made in those hours. If your test
     needs to act while your code is waiting, disable the jumps with
     `FakeStore(skip_waits=False)`.
+
+    All other waits take real time unless you call `advance`. That includes
+    waiting for a lock held by another task in your own code. If you assert that
+    something has *not* happened yet, leave a few seconds of margin for slow
+    machines.
     """
 
     def __init__(self, *, skip_waits: bool = True) -> None:
@@ -79,6 +85,10 @@ class FakeStore:
         Use it to hold any kind of lock so that your code finds it busy, or to
         take over a lock that your code has lost. `start_outage` doesn't affect
         this store.
+
+        To simulate another process running the work for a `once` key, call
+        `run = fake.other_process.once(key).start()`, and end it with
+        `run.finish(result)` or `run.abandon()`.
         """
         return self._other_process
 

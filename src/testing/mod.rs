@@ -30,7 +30,16 @@
 //! frozen.
 //!
 //! If time isn't paused, the clock runs at normal speed. Use [`FakeStore::advance`] to move it
-//! forward, and [`FakeStore::skip_waits`] to keep timeouts from taking real time.
+//! forward, and [`FakeStore::skip_waits`] to keep timeouts from taking real time. If you assert
+//! that something has *not* happened yet, leave a few seconds of margin for slow machines.
+//!
+//! Pausing tokio's clock only works with the fake store, not with a server such as MinIO.
+//!
+//! # Fenced writes
+//!
+//! The fake store accepts any bytes, but on S3 a fence only accepts JSON. To make it reject the
+//! same content as on S3, give the fence `fake.store().objects_on(Arc::new(InMemory::new()))`,
+//! where `InMemory` comes from `object_store`.
 
 mod clock;
 mod objects;

@@ -48,7 +48,7 @@ async fn content_other_than_json_is_refused_before_it_is_written() {
     }
 }
 
-/// Checks a claim made in `docs/tasks/testing.md`.
+/// Checks a claim made in the documentation of `leaselock::testing`.
 #[tokio::test]
 async fn fake_store_refuses_other_content_only_with_a_client_of_its_user() {
     let fake = leaselock::testing::FakeStore::new();
