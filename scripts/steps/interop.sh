@@ -50,15 +50,14 @@ reverse-proxy() {
     )
 }
 
-step programs "Runs the recipes for restic, rclone and migrations in these programs" \
+step programs "Runs the recipe for schema migrations with dbmate and PostgreSQL" \
     suite=interop emulators="ministack minio"
 programs() {
     build
     await_emulators
     (
-        from_conda recipe-programs rclone==1.73.3 restic==0.18.1
         from_conda postgres postgresql==18.6
-        from_npm migration-tools dbmate@2.36.0 knex@3.3.0 pg@8.23.1
+        from_npm migration-tools dbmate@2.36.0
         run_interop test_programs.py -n 10 --dist worksteal
     )
 }
@@ -121,15 +120,7 @@ data-tools() {
     )
 }
 
-step dlt "Kills a load of dlt, and follows the advice of docs/tasks/tables.md" \
-    suite=interop
-dlt() (
-    build
-    from_pypi dlt dlt==1.31.0 psutil==7.2.2 "$pinned_pytest"
-    run_interop test_dlt.py
-)
-
-step pipeline "Kills, stops and freezes the loader of docs/tasks/pipelines.md, and reads its table in DuckDB" \
+step pipeline "Kills, stops and freezes the loader of examples/loader.md, and reads its table in DuckDB" \
     suite=interop emulators="minio azurite gcs"
 pipeline() {
     build_targets --example loader --bin leaselock
@@ -188,12 +179,12 @@ schemas() (
     kubernetes-validate --strict kubernetes-cronjob.yaml
 )
 
-step job-runners "Runs the recipes of docs/tasks/job-runners.md in Airflow, Celery, Dagster, Prefect, RQ, Snakemake and dbt" \
+step job-runners "Runs the recipes for Airflow, Celery, Dagster and dbt in those programs" \
     suite=interop emulators="ministack minio"
 job-runners() {
     build
     await_emulators
-    python/check.sh --install Airflow Celery Dagster Prefect RQ Snakemake dbt
+    python/check.sh --install Airflow Celery Dagster dbt
     (
         from_conda runner-servers postgresql==18.6 redis-server==8.8.0
         run_interop test_job_runners.py -n 10 --dist worksteal
@@ -205,10 +196,11 @@ step runtimes "Runs the examples for Lambda, its durable functions, Dask, Ray, S
 runtimes() {
     build
     await_emulators
-    # The package versions are pinned in the pages. Install in a subshell, so that the tests keep their own Python.
+    # The package versions are pinned in the recipes. Install in a subshell, so that the tests keep their own Python.
     # shellcheck disable=SC2046 # The output is a list.
     (from_pypi runtimes aws-durable-execution-sdk-python-testing==1.4.0 \
-        $(sed -n 's/^# pip install //p' docs/tasks/functions.md docs/recipes/durable_function.py | sort -u))
+        $(tests/interop/recipe_packages.py Lambda Dask Ray Spark Temporal) \
+        $(sed -n 's/^# pip install //p' docs/recipes/durable_function.py))
     (
         from_conda temporal temporalio-cli==1.7.0
         # Run serially. Spark and Ray each saturate two cores at startup, which would make other tests lose their

@@ -1,6 +1,6 @@
 """Scenes that force the interleavings in which table tools lose data, to test the recipes in docs/tasks/tables.md.
 
-test_tables.py runs them. Most scenes run one of the page's code blocks twice: once as written, and once in a *naive*
+test_tables.py runs them. Most scenes run one of the recipes twice: once as written, and once in a *naive*
 version that omits one precaution. The naive run must lose data, which proves that the scene reaches the harmful
 interleaving and that the precaution is still needed.
 """

@@ -1,6 +1,6 @@
 """Tests the docs/recipes/gone-from-* recipes with each platform's real client.
 
-- Slurm runs real jobs. We also run `srun` under a lock, and the script from docs/tasks/slurm.md.
+- Slurm runs real jobs. We also run `srun` under a lock, and docs/recipes/slurm-workers.
 - Kubernetes is an API server with no nodes, so the test sets pod phases itself.
 - gh talks to a fake GitHub API.
 
@@ -16,8 +16,6 @@ import socket
 import threading
 import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-
-from markdown_blocks import blocks_tested_by
 
 from checks import ROOT, expect, wait_for
 from host import Host
@@ -248,7 +246,7 @@ def test_slurm(site):
     host.serve("slurmd -D -N node")
     wait_for("the node", lambda: host.attempt("sinfo --noheader --format=%T").printed().strip() == "idle", every=0.5)
 
-    slurm_page(host)
+    slurm_workers(host)
     slurm_under_a_lock(host)
 
     def start(lock):
@@ -289,9 +287,8 @@ def reaches(host, job, state):
     )
 
 
-def slurm_page(host):
-    [script] = blocks_tested_by(__file__, "tasks/slurm.md")
-    (host.folder / "workers").write_text(script.code)
+def slurm_workers(host):
+    (host.folder / "workers").write_text((ROOT / "docs/recipes/slurm-workers").read_text())
     (host.folder / "list").write_text("a\nb\nc\nd\ne\n")
     (host.folder / "simulate").write_text(
         """#!/bin/sh

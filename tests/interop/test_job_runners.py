@@ -1,4 +1,4 @@
-"""Tests the recipes in docs/tasks/job-runners.md with the real job runners.
+"""Tests the recipes in docs/tasks/functions.md and docs/recipes with the real job runners.
 
 Each runner also has a control: a test that modifies the recipe and must observe a duplicate run or a lost task.
 `./test job-runners` installs the programs and starts MinIO.
@@ -7,27 +7,16 @@ Each runner also has a control: a test that modifies the recipe and must observe
 import re
 import shlex
 import shutil
-import signal
 import socket
-import time
 from datetime import UTC, datetime, timedelta
 
-import psutil
 import pytest
-from markdown_blocks import blocks_of
-from stores import S3
 
 from checks import LEASELOCK, ROOT, expect, lines, wait_for
-from host import Host, lives
+from host import Host
+from recipe_packages import code_of
 from shifted_clock import ShiftedClock
-from two_hosts import MINIO, Postgres, TwoHosts
-
-BLOCKS = blocks_of(ROOT / "docs/tasks/job-runners.md")
-
-
-def code_below(heading):
-    return [block.code for block in BLOCKS if block.heading == heading]
-
+from two_hosts import Postgres, TwoHosts
 
 SHOP = '''
 import os, signal, time
@@ -67,7 +56,7 @@ class Runner(TwoHosts):
     """A subclass sets its recipe's `title`, and the `environment` in target/recipes that has the recipe's packages."""
 
     def prepare(self):
-        self.recipe = code_below(self.title)[0].replace("s3://lake", f"s3://{self.bucket}").replace("\\\n", "")
+        self.recipe = code_of(self.title).replace("s3://lake", f"s3://{self.bucket}").replace("\\\n", "")
         self.project = self.folder / "project"
         shutil.copytree(ROOT / "python/leaselock", self.project / "leaselock")
         (self.project / "leaselock/_leaselock.abi3.so").symlink_to(LEASELOCK.with_name("lib_leaselock.so"))
@@ -86,7 +75,7 @@ class Runner(TwoHosts):
         path = self.folder / "redis"
         server = Host(self.site, "server").start("redis-server", "--port", 0, "--unixsocket", path, "--save", "")
         server.runs_until("its start", lambda: "ready to accept connections" in server.output().lower())
-        self.export(CELERY_BROKER_URL=f"redis+socket://{path}", RQ_REDIS_URL=f"unix://{path}")
+        self.export(CELERY_BROKER_URL=f"redis+socket://{path}")
 
     def redis_has(self, *keys):
         return self.second.run("redis-cli", "-s", self.folder / "redis", "exists", *keys).strip() != "0"
@@ -118,21 +107,6 @@ class Runner(TwoHosts):
 
     def end_outage(self):
         self.is_down = False
-
-    def start_during_refusals(self, start):
-        """Calls `start`, has the store reject the resulting job's requests for 20 seconds, and returns the job.
-
-        The bucket doesn't exist during that time. leaselock doesn't retry this error, so each attempt fails
-        immediately.
-        """
-        bucket = f"late-{self.bucket}"
-        self.change_recipe(self.bucket, bucket)
-        self.finish()
-        job = start()
-        job.runs_until("a refusal", lambda: "does not exist" in job.output())
-        time.sleep(20)
-        expect(S3(bucket, MINIO).make_bucket(), 200, "the creation of the bucket")
-        return job
 
 
 PROFILE = """
@@ -193,100 +167,8 @@ class TestDbt(Runner):
         expect(self.keys_after_two_runs(), [1, 2, 2, 3, 3], "keys")
 
 
-SNAKEFILE = """
-rule summary:
-    input: "orders"
-    output: "summary"
-    shell: "wc -l {input} >{output}"
-
-rule orders:
-    output: "orders"
-    shell: "echo begun >{output}; echo $$ >../job; python -c 'import shop; print(shop.load_orders())' >>{output}"
-"""
-
-
-class TestSnakemake(Runner):
-    """Both hosts use the same working directory."""
-
-    title = environment = "Snakemake"
-
-    def prepare(self):
-        super().prepare()
-        self.write("Snakefile", SNAKEFILE)
-
-    def start(self, host, *options):
-        return host.start("env", "--chdir", self.project, *shlex.split(self.recipe, comments=True), *options)
-
-    def begin(self):
-        """Starts a run on the first host, and returns the run once its job is in progress."""
-        return self.await_notes(self.start(self.first), "runs", 1)
-
-    def job_outlives_a_kill(self):
-        run = self.begin()
-        job = psutil.Process(int(self.notes("job")[0]))
-        # Kill the outermost match, because Snakemake's forked children have the same name.
-        next(each for each in reversed(job.parents()) if each.name() == "snakemake").kill()
-        run.code()
-        return lives(job)
-
-    def expect_refusal(self, run):
-        expect(run.code(), 1, "the exit code")
-        assert re.search("LockException|IncompleteFilesException", run.output()), run.output()
-
-    def test_a_second_run_waits(self):
-        first = self.begin()
-        second = self.start(self.second)
-        second.runs_until("its wait", lambda: "held by" in second.output())
-        self.finish()
-        expect([first.code(), second.code()], [0, 0], "exit codes")
-        expect(self.notes("runs"), ["first"], "runs of the job")
-
-    def test_a_call_behind_a_run_that_hangs_gives_up(self):
-        self.change_recipe("--wait 1h", "--wait 1s")
-        self.begin()
-        expect(self.start(self.second).code(), 75, "the exit code")
-
-    def test_a_plain_snakemake_is_refused(self):
-        self.begin()
-        self.change_recipe("leaselock .* -- ")
-        self.expect_refusal(self.start(self.second))
-
-    def test_repair_after_a_kill(self):
-        assert not self.job_outlives_a_kill(), "the job has outlived the lock"
-        self.finish()
-        self.expect_refusal(self.start(self.second))
-
-        for option in ("--unlock", "--rerun-incomplete"):
-            expect(self.start(self.second, option).code(), 0, f"the exit code with {option}")
-        expect(lines(self.project / "orders"), ["begun", "second"], "the output")
-        expect(self.start(self.first).code(), 0, "the exit code after the repair")
-
-    def test_a_stopped_run_finishes_its_running_job_and_fails(self):
-        job = self.begin()
-        job.terminate()
-        job.runs_until("its notice", lambda: "Will exit after finishing" in job.output())
-        self.finish()
-        expect(job.code(), 1, "the exit code")
-        expect(lines(self.project / "orders"), ["begun", "first"], "the output")
-        assert not (self.project / "summary").exists(), "the next job has run too"
-
-    def test_control_with_a_working_directory_for_each_host(self):
-        output = self.folder / "orders"
-        self.write("Snakefile", SNAKEFILE.replace('"orders"', f'"{output}"'))
-        command = [*shlex.split(self.recipe, comments=True), "--snakefile", self.project / "Snakefile"]
-        self.await_notes(self.first.start(*command), "runs", 1)
-        self.first.die()
-        self.finish()
-        self.second.run(*command)
-        expect(lines(output), ["begun"], "the output")
-
-    def test_control_without_leaselock(self):
-        self.change_recipe("leaselock .* -- ")
-        assert self.job_outlives_a_kill(), "Snakemake's jobs end with it by now"
-
-
-#: The second code block in the Celery beat recipe.
-BEAT_SETTINGS = code_below("Celery beat")[1]
+#: The line that the recipe's header says to add to tasks.py.
+[BEAT_SETTINGS] = re.findall(r"(?m)^# +(app\..*\n)", (ROOT / "docs/recipes/celery-beat.sh").read_text())
 BEAT = """
 import os, time
 from celery import Celery, schedules, signals
@@ -476,7 +358,7 @@ class TestBeatOnALocalClock(BeatWithAShiftedClock):
 
 
 class Queue(Runner):
-    """Tests shared by the task queues. A subclass defines:
+    """Tests that a task queue's recipe must pass. A subclass defines:
 
     tasks                   source of a module that logs deliveries and results
     retries                 a pattern matching the part of the recipe that enables retries
@@ -647,50 +529,6 @@ class TestCelery(Queue):
         self.expect_a_lost_task(self.deliver_with_a_fault("hang"), runs=1)
 
 
-RQ = """
-import os, recipe, redis, rq
-from shop import note
-
-def load(day):
-    note("deliveries", rq.get_current_job().id)
-    note("results", recipe.load(day))
-
-def enqueue(day):
-    recipe.load = load  # Only in this process, so that the job takes notes.
-    recipe.enqueue(rq.Queue(connection=redis.from_url(os.environ["RQ_REDIS_URL"]), default_timeout=3600), day)
-"""
-
-
-class TestRq(Queue):
-    title = environment = "RQ"
-    tasks = RQ
-    retries = r", retry=Retry\(.*?\)"
-    task_id = "__import__('rq').get_current_job().id"
-
-    def prepare(self):
-        super().prepare()
-        self.change_recipe("interval=30", "interval=1")
-
-    def enqueue(self, day):
-        self.second.run("python", "-c", f"import tasks; tasks.enqueue({day!r})")
-
-    def start_worker(self, host):
-        intervals = ["--job-monitoring-interval=1", "--maintenance-interval=1", "--worker-ttl=20"]
-        return host.start("rq", "worker", "--with-scheduler", *intervals)
-
-    def overlook(self, worker):
-        worker.kill()
-
-    def has_given_up(self):
-        return self.notes("deliveries") and self.redis_has("rq:failed:default")
-
-    def test_retries_outlast_refusals(self):
-        self.change_recipe("interval=1", "interval=30")
-        worker = self.start_during_refusals(self.deliver)
-        worker.runs_until("the end of the task", lambda: self.notes("results") or self.has_given_up())
-        expect(self.notes("loads"), ["first"], "loads")
-
-
 class TestAirflow(Runner):
     """Uses a real scheduler, because `DAG.test` would run the task in-process, and the fault kills that process."""
 
@@ -752,8 +590,7 @@ class Scheduled(Runner):
 
     def prepare(self):
         super().prepare()
-        self.export(DAGSTER_DISABLE_TELEMETRY="1", PREFECT_SERVER_ANALYTICS_ENABLED="false")
-        self.export(PREFECT_SERVER_EPHEMERAL_STARTUP_TIMEOUT_SECONDS="300")
+        self.export(DAGSTER_DISABLE_TELEMETRY="1")
 
     def start_a_run(self, script, until="runs"):
         self.write("recipe.py", self.recipe)
@@ -838,40 +675,3 @@ class TestDagster(Scheduler):
     def test_control_with_return(self):
         self.change_recipe("yield ", "return ")
         self.expect_a_rival_to_get_in(self.start_a_write())
-
-
-class TestPrefect(Scheduler):
-    title = environment = "Prefect"
-    script = "import recipe; recipe.nightly()"
-
-    def start_a_flow(self):
-        self.write("recipe.py", self.recipe)
-        return self.first.start("python", "-c", self.script)
-
-    def test_retries_outlast_refusals(self):
-        run = self.start_during_refusals(self.start_a_flow)
-        expect((run.code(), self.notes("loads")), (0, ["first"]), "the exit code and loads")
-
-    def test_retries_after_an_outage_and_an_exception(self):
-        self.change_recipe("timeout=600", "timeout=30")
-        self.change_recipe("retry_delay_seconds=30", "retry_delay_seconds=1")
-        self.plan_faults("exception")
-        self.begin_outage()
-        run = self.start_a_flow()
-        run.runs_until("a failed attempt", lambda: "Unavailable" in run.output())
-        self.end_outage()
-        expect(
-            (run.code(), len(self.notes("runs")), len(self.notes("loads"))), (0, 2, 1), "the exit code, runs and loads"
-        )
-
-    def test_no_retry_after_a_kill(self):
-        self.plan_faults("kill")
-        expect(
-            (self.start_a_run(self.script).code(), self.notes("loads")),
-            (-signal.SIGKILL, []),
-            "the exit code and loads",
-        )
-
-    def test_the_lock_covers_a_submitted_task(self):
-        self.start_a_run(self.script)
-        self.expect_a_rival_to_be_refused()

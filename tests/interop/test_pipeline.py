@@ -1,7 +1,7 @@
-"""Tests the loader in docs/tasks/pipelines.md on three emulators and a directory. Reads its table without leaselock.
+"""Tests the loader in examples/loader.md on three emulators and a directory. Reads its table without leaselock.
 
 The example runs unmodified, with the default TTL. To stall it mid-upload, a test gives it a named pipe as input. A
-control is the page's program with one precaution removed, and must show the resulting damage.
+control is the example with one precaution removed, and must show the resulting damage.
 
 `./test pipeline` builds the example and installs the readers.
 """
@@ -23,7 +23,7 @@ import fsspec
 import pyarrow.dataset
 import pytest
 import transcripts
-from markdown_blocks import blocks_of, blocks_tested_by
+from markdown_blocks import blocks_tested_by
 from slow_link import slow_link
 from stores import S3, Azure, Gcs
 
@@ -31,10 +31,11 @@ from checks import LEASELOCK, ROOT, changed, wait_for
 from host import Host
 
 LOADER = LEASELOCK.parent / "examples/loader"
-PAGE = ROOT / "docs/tasks/pipelines.md"
-[PROGRAM] = [block.code for block in blocks_of(PAGE) if block.language == "rust"]
+EXAMPLE = (ROOT / "examples/loader.rs").read_text()
+#: The example without its header.
+PROGRAM = EXAMPLE[EXAMPLE.index("use std") :]
 FIRST_TRY, READ, DEPENDENCIES, RUN, RUN_IN_PARTS, READ_A_BUCKET, CORRECT = [
-    block.code for block in blocks_tested_by(__file__, "tasks/pipelines.md")
+    block.code for block in blocks_tested_by(__file__, "../examples/loader.md")
 ]
 
 #: Stops a client that finds no credentials from querying its cloud's metadata service.
@@ -259,12 +260,6 @@ def kill(job):
     job.wait()
 
 
-def test_the_page_has_the_whole_example():
-    example = (ROOT / "examples/loader.rs").read_text()
-    # The lines before the imports only apply to this repository.
-    assert example[example.index("use std") :] == PROGRAM
-
-
 def test_the_first_try_and_the_correction_of_the_page(host, monkeypatch):
     monkeypatch.chdir(host.folder)
 
@@ -435,8 +430,8 @@ def test_sigterm_drops_the_upload_and_releases_its_input(lake):
 
 
 @on("directory")
-def test_the_timeout_of_the_page_ends_a_run_whose_input_hangs(lake):
-    [work] = re.findall(r"`(async \|input.*?)`", PAGE.read_text())
+def test_the_timeout_of_the_header_ends_a_run_whose_input_hangs(lake):
+    [work] = re.findall(r"`(async \|input.*?)`", EXAMPLE)
     program = changed(PROGRAM, r"async \|input, _\| upload\(data, input\)\.await", changed(work, "600", "1"))
     lake.program = built("timeout", "use std::time::Duration;\nuse tokio::time::timeout;\n" + program)
     os.mkfifo(lake.host.folder / "in/hangs.csv")

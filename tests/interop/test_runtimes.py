@@ -24,10 +24,12 @@ import psutil
 from markdown_blocks import blocks_tested_by
 
 from checks import LEASELOCK, ROOT, changed, expect, lines, wait_for
+from recipe_packages import code_of
 from two_hosts import ENDPOINT, MINIO, TwoHosts
 
-PAGES = ["tasks/functions.md", "tools/each.md"]
+PAGES = ["tasks/functions.md"]
 EXAMPLES = {block.heading: block.code for block in blocks_tested_by(__file__, *PAGES)}
+EXAMPLES |= {title: code_of(title) for title in ["Dask", "Ray", "Spark", "Temporal"]}
 EXAMPLES["Durable"] = (ROOT / "docs/recipes/durable_function.py").read_text()
 
 SHOP = '''
@@ -100,7 +102,7 @@ class CredentialAgent(JsonHandler):
 
 
 class Runtime(TwoHosts):
-    """A subclass sets `title` to the heading of its example, which is installed as the module `example`."""
+    """A subclass sets `title` to its example's key in `EXAMPLES`. The example is installed as the module `example`."""
 
     def prepare(self):
         self.project = self.folder / "project"
@@ -633,29 +635,6 @@ if __name__ == "__main__":
         expect(most_tasks, 1, "the most tasks on one connection")
 
 
-class TestDaskEach(Batch):
-    title = "Dask tasks"
-    days = [f"day-{number}" for number in range(300)]
-    driver = TestDask.driver
-
-    def test_tasks_share_a_list_although_a_worker_is_killed(self):
-        (self.folder / "hold").touch()
-        job = self.start_driver()
-        job.runs_until("an item for each task", lambda: len(self.runs()) == 6)
-        self.expect_loopback_only()
-
-        # Kill one worker. Dask replaces the process and restarts its three tasks.
-        item = self.second.run("leaselock", "ls", "--json", "load/8/").splitlines()[0]
-        psutil.Process(json.loads(item)["holders"][0]["owner"]["pid"]).kill()
-        (self.folder / "hold").unlink()
-
-        expect(job.code(), 0, "the exit code of the driver")
-        reports = json.loads((self.folder / "results").read_text())
-        expect([(report["done"], report["failures"]) for report in reports], [(300, [])] * 6, "the reports")
-        expect(sorted(set(self.runs())), sorted(self.days), "the items")
-        expect(len(self.runs()), 300 + 3, "the runs, with those that were killed")
-
-
 class TestRay(Batch):
     title = "Ray"
     driver = """
@@ -705,7 +684,7 @@ def load_orders(day):
 
 
 class TestTemporal(Batch):
-    title = "A Temporal activity"
+    title = "Temporal"
     driver = """
 import asyncio, os
 from concurrent.futures import ThreadPoolExecutor

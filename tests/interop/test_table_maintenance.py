@@ -1,4 +1,4 @@
-"""Tests the recipe in docs/tasks/table-maintenance.md with five real table formats.
+"""Tests docs/recipes/maintain_table.py with five real table formats.
 
 For each format, one job pauses just before its commit, and a second job runs during the pause. One of the two is a
 writer, and the other performs maintenance or a rollback. Each job has its own process, so that the paused job can be
@@ -14,14 +14,13 @@ from datetime import datetime, timedelta
 
 import deltalake
 import pytest
-from markdown_blocks import blocks_of
 
 import leaselock
 import maintenance_jobs
 from checks import PATIENCE, ROOT, wait_for
 from maintenance_jobs import FORMATS, IcechunkRollback
 
-PAGE = ROOT / "docs/tasks/table-maintenance.md"
+RECIPE = ROOT / "docs/recipes/maintain_table.py"
 #: Formats in which the second job rewrites the table.
 REWRITES = [name for name, kind in FORMATS.items() if isinstance(kind, IcechunkRollback)]
 #: Formats in which the second job cleans up, and the paused job is a writer.
@@ -40,8 +39,7 @@ class Scene:
 
     def __enter__(self):
         (self.folder / "locks").mkdir()
-        [recipe] = [block.code for block in blocks_of(PAGE) if block.argument == "orders.py"]
-        (self.folder / "orders.py").write_text(recipe)
+        (self.folder / "orders.py").write_text(RECIPE.read_text())
         self.expect(self.start("create", "no lock"), "done")
         self.paused = self.start(self.paused_job, self.locking)
         self.expect(self.paused, "paused")

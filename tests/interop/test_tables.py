@@ -4,8 +4,8 @@ The recipes run against an S3 emulator, and those that also accept a path run ag
 bucket and directory names. Three jobs first run each recipe concurrently, in arbitrary order. The scenes in
 table_scenes.py then force the harmful interleavings.
 
-A recipe is identified by the first word of its heading. The recipes' packages can't all be installed in one
-environment, so `python/check.sh RECIPE` creates an environment for one recipe and runs `test_recipe[RECIPE]` in it.
+The recipes' packages can't all be installed in one environment, so `python/check.sh RECIPE` creates an environment for
+one recipe and runs `test_recipe[RECIPE]` in it.
 """
 
 import contextlib
@@ -25,17 +25,21 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 from markdown_blocks import blocks_tested_by
 
+from recipe_packages import FILES, code_in
 from table_scenes import Relay, Scenes
 
-BLOCKS = blocks_tested_by(__file__, "tasks/tables.md", "tasks/job-runners.md")
-#: The code blocks under each heading.
-RECIPES = {}
-for block in BLOCKS:
-    RECIPES.setdefault(block.heading.split()[0], []).append(block.code)
-[BEGINNING] = RECIPES.pop("Recipes")
-# The pages for `once` and `each` both have one Delta Lake example.
-RECIPES["Delta"] += [block.code for block in blocks_tested_by(__file__, "tools/once.md", "tools/each.md")]
-#: Each recipe's scenes, with the indexes of the code blocks that each scene runs.
+BEGINNING, *DELTA = [block.code for block in blocks_tested_by(__file__, "tasks/tables.md")]
+MERGE, APPEND_ONCE, LOAD = (BEGINNING + code for code in DELTA)
+#: Each recipe's programs.
+RECIPES = {
+    "Airflow": [block.code for block in blocks_tested_by(__file__, "tasks/functions.md")],
+    "Delta": [MERGE, code_in("delta_append.py"), APPEND_ONCE, LOAD],
+    **{
+        title: [code_in(name) for name in FILES[title]]
+        for title in ["DuckDB", "Iceberg", "Icechunk", "Lance", "Zarr", "polars"]
+    },
+}
+#: Each recipe's scenes, with the indexes of the programs that each scene runs.
 SCENES = {
     "Delta": [
         (Scenes.delta_late_write, 0),
@@ -253,4 +257,4 @@ def test_recipe(title, subtests):
         if title == "Airflow":
             airflow(title, placed(RECIPES[title][0]), lake, share)
         else:
-            table(title, [placed(BEGINNING + block) for block in RECIPES[title]], lake, share, relay, subtests)
+            table(title, [placed(block) for block in RECIPES[title]], lake, share, relay, subtests)

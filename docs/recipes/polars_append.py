@@ -1,0 +1,18 @@
+# Adds rows to an existing Parquet file. `orders` is a polars frame with your job's rows. Follow the rules in
+# docs/tasks/tables.md.
+#
+# - Only use this recipe with a bucket. In a directory, `write_parquet` overwrites the file in place, so stopping a job
+#   can destroy the whole table.
+# - A plain append isn't safe to retry, because a commit that raises may be in the table.
+#
+# ruff: noqa: F821
+
+# pip install polars==2.2.0
+import leaselock
+import polars
+
+store = leaselock.open("s3://lake/locks")
+
+with store.write_lock("daily"):
+    daily = polars.read_parquet("s3://lake/daily.parquet")
+    polars.concat([daily, orders]).write_parquet("s3://lake/daily.parquet")

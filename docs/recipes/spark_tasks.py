@@ -1,0 +1,19 @@
+# Loads each day once, in Spark tasks. `shop` stands for your code and `lake` for your bucket. See
+# docs/tasks/functions.md.
+#
+# Spark may repeat a task, so this uses `once` rather than a lock. The work must still be safe to repeat, and return at
+# most a small JSON value. Pass the days as strings, so that each day maps to one key. A task that's reported as
+# cancelled may keep running, and then holds its key until it ends.
+
+# pip install pyspark==4.3.0
+import leaselock
+from shop import load_orders
+
+
+def load_all(spark, days):
+    store = leaselock.open("s3://lake/locks")
+
+    def load(day):
+        return store.once(f"orders/{day}").run(load_orders, day)
+
+    return spark.sparkContext.parallelize(days).map(load).collect()
