@@ -137,6 +137,10 @@ impl Store {
     /// again once a month, the check takes 700 requests. Every process pays that cost if it starts
     /// before one of them has passed the check.
     ///
+    /// The client must come from `object_store` 0.14. If another crate, such as a table format,
+    /// uses an older version, its clients and paths are incompatible, so open the store by URL. In
+    /// tests, open `file://` or `memory:///` instead of `LocalFileSystem`.
+    ///
     /// Configure the client with only a few short retries, because the library does its own
     /// retrying. If the client's connections need a runtime, don't block that runtime for longer
     /// than a lease lasts.

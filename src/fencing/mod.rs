@@ -31,6 +31,39 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # A table with a manifest
+//!
+//! If you use your own table format, a fence also stops a frozen job. This writer loads each day
+//! once:
+//!
+//! ```
+//! # use std::collections::BTreeMap;
+//! # use std::io;
+//! # use leaselock::{LockGuard, Store};
+//! async fn load_day(store: &Store, day: &str, rows: Vec<u8>) -> io::Result<()> {
+//!     let commit = async |guard: &LockGuard| {
+//!         let fence = guard.fence(&store.objects());
+//!         // From here on, an earlier holder can no longer write the manifest.
+//!         let mut manifest = fence.claim("orders/manifest.json").await?;
+//!         let mut files: BTreeMap<String, String> = match manifest.bytes() {
+//!             Some(json) => serde_json::from_slice(json)?,
+//!             None => BTreeMap::new(),
+//!         };
+//!
+//!         let file = format!("orders/{day}-{}.csv", guard.token());
+//!         fence.put_new(file.as_str(), rows).await?;
+//!         // A repetition replaces the day's file, so it doubles no row.
+//!         files.insert(day.to_owned(), file);
+//!         manifest.put(serde_json::to_vec(&files)?).await?;
+//!         io::Result::Ok(())
+//!     };
+//!
+//!     let table = store.rwlock("orders").writer();
+//!     store.once(format!("loads/{day}")).run(async |_| table.with(commit).await).await?;
+//!     Ok(())
+//! }
+//! ```
 
 mod attributes;
 mod errors;

@@ -1,4 +1,4 @@
-//! Tests the Rust example in `docs/tasks/tables.md`.
+//! Tests the example "A table with a manifest" in the documentation of `leaselock::fencing`.
 
 use std::collections::BTreeMap;
 use std::io;
