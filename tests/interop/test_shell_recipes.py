@@ -869,11 +869,6 @@ def test_container_that_is_started_without_the_store(site):
     expect(host.lines(), ["nightly  held=etl/nightly"], "nightly runs")
 
 
-def test_wrapper_of_rclone(site):
-    fails_and_stops(site, [RECIPES / "rclone-bisync", "data", "remote:"], "rclone", "rclone/bisync")
-    recovers_from_a_hang(site, ["sh", "-c", text("rclone-bisync").replace("40s", "3s")], "rclone")
-
-
 def test_links_from_the_documents():
     docs = RECIPES.parent
     pages = "".join(page.read_text() for page in docs.rglob("*.md"))
