@@ -31,67 +31,44 @@ import atexit
 import os
 import sys
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:  # Importing `typing` would take longer than all our other imports.
-    from typing import Any, Callable, Mapping
-
-    from ._each import Each as Each
-    from ._election import Election as Election
-    from ._guard import Guard as Guard
-    from ._lock import Lock as Lock
-    from ._names import escape as escape
-    from ._objects import Claimed as Claimed, Fence as Fence, Objects as Objects
-    from ._once import Once as Once
-    from ._run import Period as Period, Run as Run, ScheduledRun as ScheduledRun
-    from ._types import ObjectStore
-    from ._unstored import Unstored as Unstored
-
 from . import _leaselock
 
 # Temporal's sandbox, reloaders and test runners re-import packages. The native core exists only once per process, so a
 # re-import reuses the modules from the first import. Otherwise there would be two `Timeout` classes, and an `except`
-# clause would miss one of them.
+# clause would miss one of them. This must happen before the imports below.
+# ruff: noqa: E402
 _is_first_import = "modules" not in _leaselock.first_import
 sys.modules.update(_leaselock.first_import.get("modules", {}))
 
 from . import _arguments, _exit, _public_names, _storage_options, _store, _threads, errors
+from ._each import Each as Each
+from ._election import Election as Election
+from ._guard import Guard as Guard
 from ._lease_options import Polling as Polling
 from ._leaselock import __version__ as __version__
+from ._lock import Lock as Lock
+from ._names import escape as escape
+from ._objects import Claimed as Claimed, Fence as Fence, Objects as Objects
+from ._once import Once as Once
+from ._run import Period as Period, Run as Run, ScheduledRun as ScheduledRun
 from ._store import PruneProgress as PruneProgress, Quorum as Quorum, Store as Store
+from ._unstored import Unstored as Unstored
 from .errors import *  # noqa: F403
 
-if not TYPE_CHECKING:  # Type checkers get these names from the imports above.
-    #: Maps each lazily imported name to its module. See `_store.py` for why these imports are lazy.
-    _MODULES = {
-        "Claimed": "_objects",
-        "Each": "_each",
-        "Election": "_election",
-        "Fence": "_objects",
-        "Guard": "_guard",
-        "Lock": "_lock",
-        "Objects": "_objects",
-        "Once": "_once",
-        "Period": "_run",
-        "Run": "_run",
-        "ScheduledRun": "_run",
-        "Unstored": "_unstored",
-        "escape": "_names",
-    }
-    __all__ = ["Polling", "PruneProgress", "Quorum", "Store", "__version__", "log_level", "open"]
-    __all__ += list(_MODULES)
+# Imports go at the top of each file, except for the standard modules that a plain lock doesn't need, and for
+# `_decorators`, `_signatures` and `_types`, which load such modules. Those would slow down every cold start: `typing`
+# alone, which is why we define our own `TYPE_CHECKING`, adds about a quarter, and `inspect` nearly half.
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, Callable, Mapping
+
+    from ._types import ObjectStore
+else:  # Type checkers can't evaluate this. They take the public names from the imports above.
+    __all__ = ["Claimed", "Each", "Election", "Fence", "Guard", "Lock", "Objects", "Once", "Period", "Polling"]
+    __all__ += ["PruneProgress", "Quorum", "Run", "ScheduledRun", "Store", "Unstored"]
+    __all__ += ["__version__", "escape", "log_level", "open"]
     __all__ += [name for name, value in vars(errors).items() if isinstance(value, type)]
     __all__.sort()
-
-    def __getattr__(name):
-        if name not in _MODULES:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from importlib import import_module
-
-        globals()[name] = getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)
-        return globals()[name]
-
-    def __dir__():
-        return sorted({*globals(), *_MODULES})
 
 
 @_public_names.without_annotations

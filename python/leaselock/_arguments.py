@@ -8,6 +8,7 @@ checks the type.
 from __future__ import annotations
 
 import builtins
+import functools
 import operator
 
 from ._caller import get_if_imported
@@ -184,7 +185,5 @@ def pickled_call(function: Any, *arguments: Any, named: dict[str, Any] | None = 
     We never pickle state. A pickle contains the call that created the object,
     such as `store.lock("x", ttl=30)`, and unpickling repeats that call.
     """
-    import functools
-
     # `__reduce__` doesn't support keyword arguments, so bind them to the function.
     return functools.partial(function, **(named or {})), arguments

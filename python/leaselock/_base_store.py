@@ -12,6 +12,7 @@ import weakref
 
 from . import _threads
 from ._calls import wait
+from ._credentials import listen_for_credentials
 from ._leaselock import StoreHandle, process_number
 from ._public_names import keep_first_namespace, without_annotations
 
@@ -68,8 +69,6 @@ class BaseStore:
         url, options, prefix, check, provider = self._arguments
         listener = None
         if provider is not None:
-            from ._credentials import listen_for_credentials
-
             listener = listen_for_credentials(provider)
         opening = StoreHandle.open(url, list(options.items()), prefix, check, listener, self._original)
         # The first store of each kind initialises process-wide state, such as the Rust runtime. A child forked halfway

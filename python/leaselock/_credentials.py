@@ -7,6 +7,9 @@ credentials, and the provider is then called on its own thread.
 
 from __future__ import annotations
 
+import sys
+from types import MethodType
+
 from . import _threads
 from ._arguments import to_json, to_text
 from ._outcomes import describe
@@ -38,7 +41,6 @@ def listen_for_credentials(provider: Any) -> tuple[str, int]:
     Returns an id for the provider, and the listener's number. Stores with the
     same provider id share credentials.
     """
-    from types import MethodType
 
     def answer(question: Question) -> None:
         try:
@@ -96,7 +98,6 @@ def check_picklable(provider: Any) -> None:
     to inspect the stack.
     """
     import pickle
-    import sys
     from traceback import walk_stack
 
     modules = [frame.f_globals for frame, _ in walk_stack(sys._getframe())]

@@ -9,6 +9,7 @@ from ._caller import Place
 from ._calls import checked, exception_for, from_json, wait, wait_and_convert, wait_async
 from ._lease import Leased
 from ._leaselock import GuardHandle, LockHandle, drop_warning, quoted
+from ._objects import Fence, Objects, destination_of_fence
 from ._outcomes import mark_for
 from ._public_names import created_by, keep_first_namespace, public
 from .errors import Lost
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
     from ._caller import Caller
     from ._lease_options import Options
     from ._leaselock import Call, LeaseHandle
-    from ._objects import Fence, Objects
     from ._types import DetachedLease
 
     T = TypeVar("T")
@@ -302,8 +302,6 @@ class Guard(Leased):
           Existing objects keep their own. Names and values must be ASCII, and
           the metadata at most 8 KiB in total (2 KB on S3).
         """
-        from ._objects import Fence, destination_of_fence
-
         self._require_held()
         # Tokens from different locks aren't comparable, so never guess which lock the user means.
         if name is None and self._spec.kind != "lock_all":

@@ -16,6 +16,7 @@ from ._guard import Guard, LockSpec
 from ._lease import callers_holding, holders_of, kept_while_waiting
 from ._leaselock import Failure, hold_during, quoted
 from ._public_names import created_by, keep_first_namespace, public
+from ._unfinished import refuse_running
 from .errors import NotHeld, ShutDown
 
 TYPE_CHECKING = False
@@ -378,7 +379,6 @@ class Lock:
         100 members of each collection are checked, up to 5,000 values in total.
         """
         from ._decorators import Decorated
-        from ._unfinished import refuse_running
 
         decorated = Decorated(work)
         templates = [decorated.template(name) for name in self._spec.names]

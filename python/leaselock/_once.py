@@ -14,7 +14,10 @@ Given a `Run`, this module calls the user's function, following three rules:
 
 from __future__ import annotations
 
+import functools
+
 from ._arguments import operator_request, to_name
+from ._asyncio import ON_EXIT, Cancellation, await_or_withdraw, run_under
 from ._base_store import BaseStore
 from ._caller import Caller
 from ._calls import checked, exception_for, from_json, outcome_of, wait, wait_async
@@ -34,7 +37,6 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
     from typing import Any, Awaitable, Callable, Coroutine, ParamSpec, TypeVar, overload
 
-    from ._asyncio import Cancellation
     from ._decorators import TakesGuardFirst
     from ._leaselock import Call
     from ._run import Run
@@ -220,8 +222,6 @@ class Once:
         If one of these is raised after `work` has finished, the exception's
         `has_result` is True, and its `result` is the return value of `work`.
         """
-        import functools
-
         self._check_result_type(work)
         call = functools.partial(work, *arguments, **named)
         return self._for_call(self.key, arguments, named)._run(lambda _: call)
@@ -241,8 +241,6 @@ class Once:
         For blocking work, use `await asyncio.to_thread(once.run, work)`
         instead.
         """
-        import functools
-
         self._check_result_type(work)
         call = functools.partial(work, *arguments, **named)
         return await self._for_call(self.key, arguments, named)._run_async(lambda _: call)
@@ -273,8 +271,6 @@ class Once:
 
     async def start_async(self) -> Run | dict[str, Any]:
         """Async version of `start`."""
-        from ._asyncio import await_or_withdraw
-
         claim = self._claim()
         try:
             return self._hand_out(await await_or_withdraw(claim, [self._store], [self._key]))
@@ -379,8 +375,6 @@ class Once:
         return wrapper
 
     def __reduce__(self) -> tuple[Any, ...]:
-        import functools
-
         # Don't use `pickled_call`: it would make the store an argument, which `deepcopy` copies, and an in-memory store
         # can't be copied.
         return functools.partial(Once, self._store, self._key, self._schedule, **self._options.given), ()
@@ -486,8 +480,6 @@ class Once:
             raise
 
     async def _run_async(self, prepare: Callable[[Run], Callable[[], Awaitable[T] | Future[T]]]) -> T:
-        from ._asyncio import await_or_withdraw
-
         self._check_for_self_wait()
         claim = self._claim()
         try:
@@ -515,8 +507,6 @@ class Once:
 
     async def _work_async(self, run: Run, prepare: Callable[[Run], Callable[[], Awaitable[T] | Future[T]]]) -> T:
         """Async version of `_work`."""
-        from ._asyncio import Cancellation, run_under
-
         # Pass the result out through this list rather than returning it. `run_under` can raise after the work has
         # returned, and we still need the result in that case.
         results: list[T] = []
@@ -553,8 +543,6 @@ class Once:
 
     async def _attempt_async(self, run: Run, work: Callable[[], Any], cancellation: Cancellation) -> Any:
         """Call `work` and await its result. Runs in the work's own task."""
-        from ._asyncio import ON_EXIT
-
         # `SystemExit` propagates from this task straight out of the event loop, so our caller would never see it.
         with run._failing_on_exit() as block:
             ON_EXIT.set(block.replace_code)

@@ -13,6 +13,7 @@ The second half of this file, starting at `refuse_unstorable`, checks the work's
 
 from __future__ import annotations
 
+import collections.abc
 import functools
 import sys
 import types
@@ -227,7 +228,6 @@ def _fields_of(typed_dict: type) -> dict[str, Any]:
 
 def _unstorable_part(kind: Any, names: dict[str, Any], depth: int) -> str | None:
     """Describe the part of the type `kind` that can't be stored, or return None if all of it may be storable."""
-    import collections.abc
     import typing
 
     def first_of(parts: Any, names: dict[str, Any] = names) -> str | None:

@@ -16,6 +16,7 @@ from ._calls import exception_for, from_json, outcome_of, outcome_of_async, wait
 from ._exit_code import ExitIsFailure
 from ._lease import Leased, _exception_in
 from ._leaselock import RunHandle, quoted
+from ._objects import Fence, Objects, destination_of_fence
 from ._outcomes import mark_for, message_of
 from ._public_names import created_by, keep_first_namespace, public
 from ._results import encode_result, is_unstorable_result_error, reason_to_store, warn_of_failed_encoding
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
     from ._lease import Progress
     from ._lease_options import Options
     from ._leaselock import Call, Failure, LeaseHandle
-    from ._objects import Fence, Objects
 
     T = TypeVar("T")
 
@@ -184,8 +184,6 @@ class Run(Leased):
 
         The parameters are the same as for `Guard.fence`.
         """
-        from ._objects import Fence, destination_of_fence
-
         self._require_held()
         return Fence(self._handle.fence(destination_of_fence(self._store, objects, headers, metadata)))
 

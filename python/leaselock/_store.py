@@ -11,8 +11,18 @@ from __future__ import annotations
 from . import _leaselock
 from ._arguments import pickled_call, to_bool, to_count, to_list, to_name, to_optional_seconds, to_text, wrong_type
 from ._base_store import BaseStore
+from ._caller import Caller
 from ._calls import Items, checked, from_json, wait, wait_async
+from ._credentials import check_picklable
+from ._each import Each
+from ._election import Election
+from ._guard import LockSpec
+from ._lease import all_held
 from ._lease_options import LOCK_OPTIONS, SEMAPHORE_OPTIONS, Options
+from ._lock import Lock
+from ._objects import Objects
+from ._once import Once, schedule_as_texts
+from ._overview import Overview, to_elections, to_limits
 from ._public_names import created_by, keep_first_namespace, public
 from .errors import InvalidName
 
@@ -22,14 +32,9 @@ if TYPE_CHECKING:
     from datetime import timedelta, tzinfo
     from typing import Any, Callable, Coroutine, Literal, Mapping, Sequence, Unpack
 
-    from ._each import Each
-    from ._election import Election
     from ._lease_options import EachOptions, LockOptions, OnceOptions
     from ._leaselock import Call
-    from ._lock import Lock, QuorumLock
-    from ._objects import Objects
-    from ._once import Once
-    from ._overview import Overview
+    from ._lock import QuorumLock
     from ._types import LockInfo, PruneReport, Seconds
 
 
@@ -174,9 +179,6 @@ class Store(BaseStore):
         An election chooses one leader among the participating processes. See
         `Store.lock` for the options.
         """
-        from ._election import Election
-        from ._guard import LockSpec
-
         return Election(LockSpec("election", [self], [to_name(name)], Options(options, LOCK_OPTIONS)), self.election)
 
     def once(self, key: str, **options: Unpack[OnceOptions]) -> Once:
@@ -226,8 +228,6 @@ class Store(BaseStore):
 
         See `Store.lock` for the other options.
         """
-        from ._once import Once
-
         return Once(self, key, **options)
 
     def once_per(
@@ -270,8 +270,6 @@ class Store(BaseStore):
         See `Store.once` for the other options. Attempts are counted per period,
         and `retention` isn't supported.
         """
-        from ._once import Once, schedule_as_texts
-
         once = Once(self, key, schedule_as_texts(schedule, timezone), **options)
         once._handle()  # Reject an invalid schedule now, rather than on the first run.
         return once
@@ -296,8 +294,6 @@ class Store(BaseStore):
         See `Store.once` and `Store.lock` for the other options. `trust_key`
         applies only to the prefix, because items may contain any words.
         """
-        from ._each import Each
-
         for name in ("items", "work", "concurrency", "wait"):
             if name in options:
                 raise TypeError(f"pass {name} to run(), as in store.each(prefix).run(items, work, concurrency=4)")
@@ -363,8 +359,6 @@ class Store(BaseStore):
         - `has_leader`: elections that must have a leader. With this or
           `held_at_most`, only the jobs in `names` are checked. "" names all.
         """
-        from ._overview import Overview
-
         return Overview(wait(self._status(names, grace, succeeded_within, held_at_most, has_leader)))
 
     async def status_async(
@@ -376,8 +370,6 @@ class Store(BaseStore):
         has_leader: Sequence[str] = (),
     ) -> Overview:
         """Async version of `status`."""
-        from ._overview import Overview
-
         return Overview(await wait_async(self._status(names, grace, succeeded_within, held_at_most, has_leader)))
 
     def retire(self, name: str) -> None:
@@ -440,8 +432,6 @@ class Store(BaseStore):
           it to a fence, pass the returned `Objects` to `Guard.fence`. Reading
           doesn't need this option.
         """
-        from ._objects import Objects
-
         return Objects(self, to_bool(allow_padding))
 
     def prune(
@@ -543,8 +533,6 @@ class Store(BaseStore):
         self._refuse_copy_of_memory()
         _, _, _, _, provider = self._arguments
         if provider is not None:
-            from ._credentials import check_picklable
-
             check_picklable(provider)
         return pickled_call(open_pickled, *self._arguments)
 
@@ -573,8 +561,6 @@ class Store(BaseStore):
     def _status(
         self, names: Sequence[str], grace: object, succeeded_within: object, held_at_most: object, has_leader: object
     ) -> Call[dict[str, Any]]:
-        from ._overview import to_elections, to_limits
-
         times = to_optional_seconds(grace), to_optional_seconds(succeeded_within)
         return self._handle().status(names, *times, to_limits(held_at_most), to_elections(has_leader))
 
@@ -599,9 +585,6 @@ class Store(BaseStore):
         return progress._handle.prune(self._handle(), prefix, age, "payloads" in words, "crashes" in words, dry_run)
 
     def _shutdown(self) -> Call[None]:
-        from ._caller import Caller
-        from ._lease import all_held
-
         caller = Caller()
         for leased in all_held():
             leased._note_shutdown(self, caller)
@@ -665,9 +648,6 @@ class Quorum:
 def _new_lock(
     maker: Callable[..., Lock], kind: str, stores: list[BaseStore], names: list[str], options: Options, limit: int = 0
 ) -> Lock:
-    from ._guard import LockSpec
-    from ._lock import Lock
-
     return Lock(LockSpec(kind, stores, names, options, limit), maker)
 
 

@@ -7,6 +7,10 @@ we can, and raise an exception where we can't.
 
 from __future__ import annotations
 
+import collections
+import functools
+import itertools
+
 from ._arguments import DICTS
 from ._caller import get_if_imported
 
@@ -67,8 +71,6 @@ def refuse_running(result: T) -> T:
 
     Large results are only sampled, because examining every cell of a table would hold the lock for seconds.
     """
-    import itertools
-
     refuse_unfinished(result)
     for part in itertools.islice(_parts_of(result, _both_ends_of), MOST_PARTS):
         if _outlives_lock(part):
@@ -178,8 +180,6 @@ def _parts_of(result: Any, members_of: Callable[[Iterable[Any]], list[Any]] = li
 
     Work that starts several tasks usually returns them in a list, or as the keys of a dict.
     """
-    import collections
-
     dict_views: tuple[type, ...] = (type({}.keys()), type({}.values()), type({}.items()))
     collection_types: tuple[type[Iterable[Any]], ...] = (
         list,
@@ -231,7 +231,6 @@ def _is_function(value: Any) -> bool:
     if not callable(value):
         return False
 
-    import functools
     import inspect
 
     return inspect.isroutine(value) or isinstance(value, functools.partial)

@@ -663,7 +663,7 @@ def test_forked_child_can_drop_a_store_before_the_fork_hook(tmp_path):
 
 
 @unix_only
-@pytest.mark.parametrize("module", ["leaselock._once", "json.decoder"])
+@pytest.mark.parametrize("module", ["leaselock._decorators", "json.decoder"])
 def test_fork_waits_for_a_thread_that_imports(module):
     code = f"""
         import os, signal, threading, time, leaselock
@@ -674,11 +674,14 @@ def test_fork_waits_for_a_thread_that_imports(module):
                 is_importing.set()
                 time.sleep(0.5)  # It only makes it likelier that the fork is called meanwhile.
 
-        threading.Thread(target=lambda: sys.setprofile(linger_in_import) or store.once("x").run(dict)).start()
+        def run_once(key):
+            return store.once(key)(lambda: 0)()
+
+        threading.Thread(target=lambda: sys.setprofile(linger_in_import) or run_once("x")).start()
         is_importing.wait()
         if (child := os.fork()) == 0:
             signal.alarm({PATIENCE // 2})
-            os._exit(store.once("y").run(lambda: 0))
+            os._exit(run_once("y"))
         sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
     """
     assert bare_python(code).returncode == 0

@@ -25,9 +25,9 @@ import psutil
 ROOT = Path(__file__).resolve().parents[2]
 sys.path += [str(ROOT / "benches/crowds"), str(ROOT / "localstack")]
 
-import real as crowds
-import run
-import stores
+import real as crowds  # noqa: E402
+import run  # noqa: E402
+import stores  # noqa: E402
 
 NO_DELAY = []
 # The user's prefix, and objects that the test must not delete: inside the prefix, next to it, and belonging to another
