@@ -7,23 +7,26 @@ from .errors import InvalidOptions
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Iterable
+    from typing import Any, Callable, Iterable
 
 HINT = "check that the list ends, or split it among several prefixes"
 
 
-def list_within_limits(items: Iterable[Any]) -> list[Any]:
+def list_within_limits(items: Iterable[Any], text_of: Callable[[Any, int], str]) -> tuple[list[Any], list[str]]:
     """Return `items` as a list, or raise as soon as they exceed a batch's limits.
 
     The Rust library has the same limits, but only sees a complete list.
     """
     listed = []
+    texts = []
     size = 0
     for number, item in enumerate(items, 1):
         if number > MAX_LIST_ITEMS:
             raise InvalidOptions(f"the list has more than {MAX_LIST_ITEMS} items: {HINT}")
-        size += len(str(item).encode(errors="replace"))
+        text = text_of(item, number)
+        size += len(text.encode())
         if size > MAX_LIST_BYTES:
             raise InvalidOptions(f"the list is larger than {MAX_LIST_BYTES >> 20} MiB: {HINT}")
         listed.append(item)
-    return listed
+        texts.append(text)
+    return listed, texts
