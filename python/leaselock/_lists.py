@@ -13,7 +13,7 @@ HINT = "check that the list ends, or split it among several prefixes"
 
 
 def list_within_limits(items: Iterable[Any], text_of: Callable[[Any, int], str]) -> tuple[list[Any], list[str]]:
-    """Return `items` as a list, or raise as soon as they exceed a batch's limits.
+    """Return `items` and their texts as lists, or raise as soon as they exceed a batch's limits.
 
     The Rust library has the same limits, but only sees a complete list.
     """

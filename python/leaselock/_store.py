@@ -1,9 +1,6 @@
 """`Store` and `Quorum`, which create all the other objects.
 
 Most methods only validate their options and send no request. `leaselock.open` is in `__init__.py`.
-
-Each method imports the module it needs when it's called. Most programs use only one or two, and importing them all up
-front would make a cold start take half as long again.
 """
 
 from __future__ import annotations
