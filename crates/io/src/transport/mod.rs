@@ -3,7 +3,7 @@
 //! [`Transport`] knows nothing about records. It wraps the `object_store` client and adds:
 //!
 //! - **Timeouts.** The caller gives a total timeout. A single attempt may get less, to leave time
-//!   for a retry if a packet is lost. [`rtt`] adapts the timeout to the store's latency, and
+//!   for a retry if a packet is lost. [`timeouts`] adapts it to the store's latency, and
 //!   [`transfers`] to the size of the user's objects.
 //! - **A concurrency limit.** Each request in flight occupies a *slot* in the [`RequestLimiter`].
 //!   Other requests wait for a slot, and their timeouts start once they have one.
@@ -26,12 +26,14 @@ mod error_codes;
 pub(crate) mod error_parsing;
 pub mod hedge;
 pub mod hints;
+mod listing;
 mod pacer;
 mod pages;
 pub mod providers;
 pub mod response;
 pub mod retry;
 mod rtt;
+mod timeouts;
 pub mod transfers;
 
 use std::sync::Arc;
@@ -40,17 +42,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::stream::{self, BoxStream};
+use futures::stream::{self};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use http::Extensions;
-use object_store::path::{Path, PathPart};
+use object_store::path::Path;
 use object_store::{
     Attribute, Attributes, GetOptions, GetResult, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode,
     PutOptions,
 };
-use proto::storage::{StoreTimeBounds, USUAL_REQUEST, Version};
-use proto::types::backoff::{Backoff, RETRYING, THROTTLING_RETRY_TIMEOUT};
-use proto::types::error::{Error, ErrorKind, Result};
+use proto::storage::{StoreTimeBounds, Version};
+use proto::types::backoff::THROTTLING_RETRY_TIMEOUT;
+use proto::types::error::{ErrorKind, Result};
 use proto::types::rng::Randomness;
 
 use crate::backend::delete::{DeleteTarget, Deleter, unsupported};
@@ -63,9 +65,8 @@ use crate::runtime::mutex::Mutex;
 use crate::transport::error::{MissingETag, MissingLastModified, RequestError};
 use crate::transport::hedge::{Budget, Certainty, Class, HedgedAttempt};
 use crate::transport::pacer::Pacer;
-use crate::transport::pages::Pages;
 use crate::transport::response::{Exchange, ObservedResponse, SharedExchange};
-use crate::transport::retry::{OnOutage, ReadRetrier};
+use crate::transport::retry::ReadRetrier;
 use crate::transport::rtt::RttEstimator;
 use crate::transport::transfers::{LARGE_DOWNLOAD, StreamLargeBody, Transfers, is_large_upload};
 
@@ -76,21 +77,6 @@ pub const SCRATCH: &str = ".leaselock";
 /// because the check sends many requests at once, and an inconclusive check blocks all
 /// acquisitions.
 pub const CHECK_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest timeout that is granted in full to the first read-back attempt after a write times
-/// out.
-///
-/// It's capped because the raised estimate also applies to later requests. Otherwise one caller
-/// with a very long timeout would make them all slow to detect a lost packet.
-const MAX_READ_BACK_TIMEOUT: Duration = Duration::from_secs(60);
-/// The timeout for one page of a listing. Pages are large, so it's several times the usual request
-/// timeout.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
-/// The page timeouts for a listing with retries, before and after its first timeout.
-///
-/// If they were equal, a page that consistently takes slightly longer would never arrive. Their sum
-/// is how long it takes to report an unresponsive store.
-const FIRST_LISTING_TIMEOUT: Duration = Duration::from_secs(10);
-const SLOW_LISTING_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many distinct `Server` header values we track. A store with more than this is using the
 /// header for something else.
 const MAX_SERVERS: usize = 8;
@@ -422,18 +408,6 @@ impl Transport {
         self.has_new_server.swap(false, Ordering::Relaxed)
     }
 
-    /// Raises the read timeout for the read-back that follows a timed-out write.
-    ///
-    /// The link may have become slow. Reads would discover that by timing out and doubling their
-    /// timeout, but a lease could expire in the meantime.
-    ///
-    /// We report a wait of a third of `timeout`, which `on_timeout` doubles to two thirds. Since
-    /// that's more than half, [`attempt_timeout`](Self::attempt_timeout) grants the full `timeout`,
-    /// up to [`MAX_READ_BACK_TIMEOUT`].
-    fn extend_read_back_timeout(&self, timeout: Duration) {
-        self.read_rtt.lock().on_timeout(timeout.min(MAX_READ_BACK_TIMEOUT) / 3);
-    }
-
     /// Reads the object back, and returns its version if its body and metadata match our write.
     ///
     /// Returns `None` if they differ or the read fails. The write then counts as possibly applied.
@@ -725,57 +699,6 @@ impl Transport {
         }
     }
 
-    /// Lists all objects under `folder`, without retries. The stream ends after an error.
-    pub fn list(&self, folder: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.list_matching(folder, &PathPart::default(), OnOutage::Fail)
-    }
-
-    /// Like [`list`](Self::list), but may omit objects whose first key segment after `folder`
-    /// doesn't begin with `start`. Not all stores support this, so the caller must filter the keys
-    /// too.
-    pub fn list_matching(
-        &self,
-        folder: &Path,
-        start: &PathPart<'_>,
-        on_outage: OnOutage,
-    ) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.list_pages(folder, start, None, on_outage)
-    }
-
-    /// Like [`list`](Self::list), but may omit objects up to the key `offset`.
-    pub fn list_after(
-        &self,
-        folder: &Path,
-        offset: Option<&Path>,
-    ) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.list_pages(folder, &PathPart::default(), offset, OnOutage::Fail)
-    }
-
-    /// Runs a listing. The timeout applies to each page, since a listing can be arbitrarily long.
-    fn list_pages(
-        &self,
-        folder: &Path,
-        start: &PathPart<'_>,
-        offset: Option<&Path>,
-        on_outage: OnOutage,
-    ) -> BoxStream<'static, Result<ObjectMeta>> {
-        let bucket = self.listing.as_ref();
-        let reader = PageReader {
-            pages: pages::list(&self.objects, &self.backend, bucket, folder, start, offset),
-            folder: folder.clone(),
-            on_outage,
-            has_timed_out: false,
-            clock: Arc::clone(&self.clock),
-            retrier: self.retrier.clone(),
-            limiter: self.limiter.clone(),
-        };
-        let pages = stream::try_unfold(reader, |mut reader| async move {
-            let page = reader.next_page().await?;
-            Ok::<_, Error>(page.map(|page| (page, reader)))
-        });
-        pages.map_ok(|page| stream::iter(page).map(Ok)).try_flatten().boxed()
-    }
-
     /// Runs `list`, which lists a queue, and hedges it if it's slower than usual for queue
     /// listings.
     pub async fn hedged_listing<T, F: Future<Output = Result<T>>>(
@@ -955,75 +878,6 @@ impl Transport {
         Attempt { result, latency }
     }
 
-    /// Updates the latency estimate from an attempt.
-    ///
-    /// Don't call this for large transfers, or this store's locks would poll too rarely and hedge
-    /// too late.
-    fn learn_latency<T>(&self, kind: RequestKind, attempt: &Attempt<T>) {
-        let rtt = if kind.is_read() { &self.read_rtt } else { &self.write_rtt };
-        match &attempt.result {
-            // The store may have slowed down, so double the timeout. Otherwise the next attempt
-            // would time out too.
-            Err(error) if error.is_timeout() => rtt.lock().on_timeout(attempt.latency),
-            // Ignore these. A refused connection or a proxy error returns quickly without the store
-            // doing any work, and would make the store seem faster than it is.
-            Err(RequestError::Indeterminate(_) | RequestError::NotApplied { .. }) => {}
-            // A success or a definite response (such as 304, 404, 412 or 403) is a real round trip.
-            _ => rtt.lock().on_response(attempt.latency),
-        }
-    }
-
-    /// Returns the timeout for one attempt, given the total time `available` to the caller.
-    fn attempt_timeout(&self, kind: RequestKind, available: Duration) -> Duration {
-        // Writes use the larger of the two estimates, because slow reads imply slow writes, but not
-        // vice versa. For reads, `USUAL_REQUEST` has no effect, since no estimate is lower.
-        let for_writes =
-            if kind.is_read() { USUAL_REQUEST } else { self.write_rtt.lock().timeout() };
-        let estimate = self.read_rtt.lock().timeout().max(for_writes);
-
-        // Only cut an attempt short if there's time for a longer one afterwards. Otherwise, on a
-        // store that has slowed down, two short attempts would fail where one long one would
-        // succeed.
-        if available <= estimate.saturating_mul(2) { available } else { estimate }
-    }
-
-    /// Returns the timeout for one attempt at a read that the caller retries, at most `available`.
-    ///
-    /// Unlike `attempt_timeout`, this cuts the attempt short even if little time would remain,
-    /// because the caller's next attempt gets a fresh timeout.
-    pub fn read_attempt_timeout(&self, available: Duration) -> Duration {
-        available.min(self.read_rtt.lock().timeout())
-    }
-
-    /// Returns the timeout for an optional request that isn't retried. It adapts to the store's
-    /// latency, because a fixed timeout would always expire on a slow store.
-    pub fn optional_request_timeout(&self) -> Duration {
-        self.attempt_timeout(RequestKind::Update, CHECK_REQUEST_TIMEOUT)
-    }
-
-    /// Returns the median read latency, or zero before the first read.
-    pub fn usual_read_time(&self) -> Duration {
-        self.read_rtt.lock().usual().unwrap_or_default()
-    }
-
-    /// Whether any read has received a definite response, rather than a timeout or transient error.
-    pub fn has_responded(&self) -> bool {
-        self.read_rtt.lock().has_responded()
-    }
-
-    /// Returns the median write latency, or zero before the first write.
-    pub fn usual_write_time(&self) -> Duration {
-        self.write_rtt.lock().usual().unwrap_or_default()
-    }
-
-    /// Returns the backoff for retrying a failed request.
-    ///
-    /// The first delay can be as long as a round trip. High-latency stores allow only a few writes
-    /// per second to an object, and would just throttle a faster retry.
-    pub fn backoff(&self) -> Backoff {
-        Backoff::new(RETRYING.at_least(self.usual_read_time()), Arc::clone(&self.rng))
-    }
-
     /// Returns the retry state that all of this store's readers share.
     pub fn retrier(&self) -> &ReadRetrier {
         &self.retrier
@@ -1032,60 +886,6 @@ impl Transport {
     /// Sleeps between two requests.
     pub async fn pause_until(&self, resume: BootTime) {
         self.clock.sleep_until(resume).await;
-    }
-}
-
-/// Adds timeouts and retries to a listing. Owns its state, since a listing can outlive its borrow
-/// of the transport.
-struct PageReader {
-    pages: Pages,
-    folder: Path,
-    on_outage: OnOutage,
-    has_timed_out: bool,
-    clock: Arc<dyn Clock>,
-    retrier: ReadRetrier,
-    /// Cleared after the first page, so only that page waits for a slot. Otherwise a listing in a
-    /// busy process would queue again just to learn that it has ended. Holding the slot throughout
-    /// could deadlock, because the caller reads objects while it lists them.
-    limiter: Option<Arc<RequestLimiter>>,
-}
-
-impl PageReader {
-    async fn next_page(&mut self) -> Result<Option<Vec<ObjectMeta>>> {
-        let on_outage = if self.pages.can_repeat() { self.on_outage } else { OnOutage::Fail };
-        let retrier = self.retrier.clone();
-        let mut attempts = retrier.begin(on_outage);
-        loop {
-            let timeout = match on_outage {
-                _ if self.has_timed_out => SLOW_LISTING_TIMEOUT,
-                OnOutage::Retry => FIRST_LISTING_TIMEOUT,
-                OnOutage::Fail => LISTING_TIMEOUT,
-            };
-            let error = match self.request_page(timeout).await {
-                Ok(page) => {
-                    self.limiter = None;
-                    return Ok(page);
-                }
-                Err(error) => error.into_error_of_listing(&self.folder),
-            };
-            self.clock.sleep_until(attempts.on_failure(error)?).await;
-        }
-    }
-
-    async fn request_page(
-        &mut self,
-        timeout: Duration,
-    ) -> Result<Option<Vec<ObjectMeta>>, RequestError> {
-        let clock = &*self.clock;
-        let _slot =
-            wait_for_slot(self.limiter.as_deref(), Access::Read, clock, LISTING_TIMEOUT).await?;
-        match clock::timeout(clock, timeout, self.pages.next()).await {
-            Ok(answer) => answer.map_err(RequestError::classify_unobserved),
-            Err(timed_out) => {
-                self.has_timed_out = true;
-                Err(RequestError::Indeterminate(timed_out.into()))
-            }
-        }
     }
 }
 
@@ -1127,6 +927,7 @@ mod tests {
     use super::*;
     use crate::runtime::clock::SystemClock;
     use crate::runtime::rng::SystemRandomness;
+    use proto::storage::USUAL_REQUEST;
 
     impl Transport {
         /// Creates a transport for an empty in-memory store that is treated as `backend`.
@@ -1141,16 +942,6 @@ mod tests {
     }
 
     #[test]
-    fn attempt_is_cut_short_only_if_a_longer_one_can_follow() {
-        let transport = Transport::in_memory(Backend::Memory);
-        assert_eq!(
-            transport.attempt_timeout(RequestKind::Get, USUAL_REQUEST * 2),
-            USUAL_REQUEST * 2
-        );
-        assert_eq!(transport.attempt_timeout(RequestKind::Get, USUAL_REQUEST * 3), USUAL_REQUEST);
-    }
-
-    #[test]
     fn memory_and_directories_do_not_hedge() {
         assert!(Transport::in_memory(Backend::Custom).hedges);
         assert!(!Transport::in_memory(Backend::Memory).hedges);
@@ -1160,16 +951,6 @@ mod tests {
             let directory = crate::platform::DirectoryStore::open(root.path()).unwrap();
             assert!(!Transport::in_memory(Backend::Directory(directory)).hedges);
         }
-    }
-
-    #[test]
-    fn read_after_an_unanswered_write_gets_the_whole_timeout() {
-        let transport = Transport::in_memory(Backend::Memory);
-        let timeout = Duration::from_secs(45);
-
-        transport.extend_read_back_timeout(timeout);
-
-        assert_eq!(transport.attempt_timeout(RequestKind::Get, timeout), timeout);
     }
 
     #[tokio::test]

@@ -317,7 +317,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "it",
             "faults::readers::long_listing_tolerates_an_outage_once_and_never_ends_early_in_silence",
         ),
-        edits: &[replace("crates/io/src/transport/mod.rs", "self.pages.can_repeat()", "true")],
+        edits: &[replace("crates/io/src/transport/listing.rs", "self.pages.can_repeat()", "true")],
     },
     Mutant {
         name: "shared-name-skips-in-silence",
