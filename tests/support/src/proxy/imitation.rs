@@ -9,7 +9,9 @@ use object_store::azure::{AzureAccessKey, AzureAuthorizer, AzureCredential};
 use object_store::client::HttpRequestBody;
 use percent_encoding::percent_decode_str;
 
-use super::{Request, Response, coded_response, header, http_date, malformed, now};
+use super::canned::coded_response;
+use super::http::{Request, Response, header, malformed};
+use super::{http_date, now};
 use crate::bucket::{Dates, Keys};
 
 /// Azurite's account name, and the well-known key that Microsoft publishes for it.
