@@ -22,7 +22,7 @@ use crate::acquire::dead_if;
 use crate::acquire::guard::AnyGuard;
 use crate::args::{OwnerArgs, RunArgs};
 use crate::output::exit::{self, CliError};
-use crate::output::format;
+use crate::output::summary;
 
 #[derive(Debug)]
 pub(crate) enum AcquireRequest {
@@ -337,11 +337,11 @@ impl AcquireRequest {
         // The library doesn't list the queue when it builds its error. If the lock had capacity for
         // us, the holders alone wouldn't explain the refusal, so mention the waiters.
         if !info.waiters.is_empty() || !self.can_be_admitted(info) {
-            format::lock_summary(info)
+            summary::lock_summary(info)
         } else if info.holders.is_empty() {
             format!("{} is free, but other waiters are ahead", info.name)
         } else {
-            format!("{}; other waiters are ahead", format::lock_summary(info))
+            format!("{}; other waiters are ahead", summary::lock_summary(info))
         }
     }
 
@@ -366,23 +366,23 @@ impl AcquireRequest {
     /// and is only for display.
     pub(crate) async fn summary(&self) -> leaselock::Result<String> {
         match self {
-            Self::Quorum(lock) => Ok(format::quorum_summary(&lock.try_inspect().await?)),
+            Self::Quorum(lock) => Ok(summary::quorum_summary(&lock.try_inspect().await?)),
             Self::Locks(_, each) => {
                 // The locks are acquired in this order, so we're normally waiting for the first one
                 // that another process holds.
                 for lock in each {
                     let info = lock.try_inspect().await?;
                     if is_held_by_another_process(&info) {
-                        return Ok(format::lock_summary(&info));
+                        return Ok(summary::lock_summary(&info));
                     }
                 }
                 // Each lock was free or ours when we read it, so there is no holder to name.
-                Ok(format::slow_store(&self.names().join(", ")))
+                Ok(summary::slow_store(&self.names().join(", ")))
             }
             _ => {
                 // All other requests have exactly one record.
                 let records = self.records().await?.records;
-                Ok(records.first().map(format::lock_summary).unwrap_or_default())
+                Ok(records.first().map(summary::lock_summary).unwrap_or_default())
             }
         }
     }
@@ -409,7 +409,7 @@ fn program_name(args: &RunArgs) -> Option<String> {
 /// we've taken it over.
 fn is_held_by_another_process(info: &LockInfo) -> bool {
     matches!(info.state, LockState::Held | LockState::Expired)
-        && !info.holders.iter().any(|holder| format::is_this_process(&holder.owner))
+        && !info.holders.iter().any(|holder| summary::is_this_process(&holder.owner))
 }
 
 #[cfg(test)]

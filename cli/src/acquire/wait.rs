@@ -22,9 +22,9 @@ use crate::acquire::nested::{self, Blocker, SelfDeadlock};
 use crate::acquire::request::{AcquireOutcome, AcquireRequest};
 use crate::clock::{self, Timestamp};
 use crate::output::exit::{self, CliError};
-use crate::output::format;
 use crate::output::redact::redact;
 use crate::output::spinner::{DELAY, Spinner, TICK};
+use crate::output::{format, summary, times};
 use crate::sys::signals::Signals;
 
 /// How often the spinner reads the record to show the current holder.
@@ -100,7 +100,7 @@ fn print_busy(summary: &str, started: Timestamp, timeout: Option<Duration>) {
         // Don't claim to have waited if a nested command gave up before its timeout, or if the
         // timeout is zero and we only tried once.
         Some(timeout) if !timeout.is_zero() && started.plus(timeout).reached(Timestamp::now()) => {
-            let waited = format::exact_duration(timeout);
+            let waited = times::exact_duration(timeout);
             format::print_status(&format!("gave up after {waited}: {summary}"));
         }
         // We didn't time out, so just say who holds the lock.
@@ -112,9 +112,9 @@ fn print_busy(summary: &str, started: Timestamp, timeout: Option<Duration>) {
 fn print_period_over(period: &str, info: &LockInfo) {
     let name = &info.name;
     let cause = if !info.holders.is_empty() {
-        format::lock_summary(info)
+        summary::lock_summary(info)
     } else if info.attempts > 0 {
-        format!("{name} has {}", format::failed_attempts(info))
+        format!("{name} has {}", summary::failed_attempts(info))
     } else {
         format!("{name} was not acquired in time")
     };
@@ -286,7 +286,7 @@ async fn spin(request: &AcquireRequest, started: Timestamp) {
     // Keep the read's future across frames, so that a slow store doesn't freeze the spinner and
     // drawing a frame doesn't cancel the read.
     let mut next = pin!(summary_after(Duration::ZERO));
-    let waited = || format::duration(started.elapsed());
+    let waited = || times::duration(started.elapsed());
     while spinner.draw(&format!("{} waiting: {message}", waited())) {
         // If the next frame is due before the new text arrives, draw it with the old text.
         if let Some(new) = clock::timeout(TICK, &mut next).await {
@@ -310,7 +310,7 @@ async fn summary(request: &AcquireRequest) -> String {
     if let AcquireRequest::Once(once) = request
         && let Some((period, left)) = once.awaited_period()
     {
-        let (name, time, left) = (names(request), period.start_text(), format::duration(left));
+        let (name, time, left) = (names(request), period.start_text(), times::duration(left));
         return format!("the scheduled time of {name} is {time}, in {left}");
     }
 

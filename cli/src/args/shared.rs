@@ -9,7 +9,7 @@ use leaselock::schedule::Schedule;
 
 use super::help;
 use super::values::{FOREVER, TimeLimit, duration, not_empty, time_limit};
-use crate::output::{exit, format};
+use crate::output::{exit, user};
 
 /// What to do if the lock is busy.
 #[derive(Args, Debug, Default)]
@@ -87,7 +87,7 @@ impl OwnerArgs {
     /// file into `owner`, in that order of precedence. The label is purely descriptive: two holders
     /// with the same label still exclude each other.
     pub(crate) fn label(&self) -> String {
-        self.owner.clone().unwrap_or_else(format::user)
+        self.owner.clone().unwrap_or_else(user::user)
     }
 }
 

@@ -11,7 +11,8 @@ use leaselock::{ErrorKind, Store, escape};
 use crate::clock;
 use crate::commands::failures;
 use crate::output::exit::CliError;
-use crate::output::format::{self, field};
+use crate::output::layout::field;
+use crate::output::{format, summary, times};
 
 /// What a name on the command line refers to.
 pub(super) enum Named {
@@ -97,7 +98,7 @@ pub(super) fn lines(batch: &BatchInfo) -> Vec<String> {
         field("items", &counts(batch)),
     ];
     if let Some(time) = batch.changed_at {
-        lines.push(field("changed", &format::time_and_age(time)));
+        lines.push(field("changed", &times::time_and_age(time)));
     }
 
     // A hung item is the oldest, so list it first.
@@ -105,8 +106,8 @@ pub(super) fn lines(batch: &BatchInfo) -> Vec<String> {
     running.sort_by_key(|run| run.started_at);
     for run in running {
         let item = format::printable(&run.item);
-        let age = format::duration(clock::age(run.started_at));
-        lines.push(field("running", &format!("{item} for {age}: {}", format::owner(&run.owner))));
+        let age = times::duration(clock::age(run.started_at));
+        lines.push(field("running", &format!("{item} for {age}: {}", summary::owner(&run.owner))));
     }
 
     for (heading, all) in [("failed", &batch.failures), ("interrupted", &batch.interrupted)] {

@@ -18,9 +18,9 @@ use crate::commands::batches::{self, Named};
 use crate::commands::show;
 use crate::config::open;
 use crate::output::exit::{self, CliError};
-use crate::output::format;
 use crate::output::question;
 use crate::output::stdout;
+use crate::output::{format, summary, times, user};
 
 /// Breaks a lock, or a key's current run, and prints the outcome.
 ///
@@ -55,7 +55,7 @@ async fn break_record(
             None => return Ok(exit::REFUSED),
         },
     };
-    let mut request = request.by(format::user_at_host());
+    let mut request = request.by(user::user_at_host());
     if let Some(reason) = &args.reason {
         request = request.reason(reason);
     }
@@ -133,7 +133,7 @@ async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>
 
     // A long queue or history can scroll the holder off the screen, so name it again in the prompt.
     let action = if holder.is_run { "Stop the run" } else { "Break the lock" };
-    let owner = format::owner(&holder.owner);
+    let owner = summary::owner(&holder.owner);
     let question = format!("{}\n{action} of {owner}?", consequence(args));
     let is_confirmed = question::ask(&show::lines(&info), &question)?;
     Ok(is_confirmed.then_some(holder.token))
@@ -152,7 +152,7 @@ fn consequence(args: &BreakArgs) -> &'static str {
 /// Describes the lock's state after the break. `after` is `None` if it couldn't be read.
 fn describe_state(after: Option<&LockInfo>) -> String {
     match after {
-        Some(info) if info.state == LockState::Held => format::lock_summary(info),
+        Some(info) if info.state == LockState::Held => summary::lock_summary(info),
         // The remaining arms treat an expired holder as gone, since anyone may take over.
         Some(info) if info.kind == Some(Kind::Once) && info.done.is_none() => {
             "the key may be run again".to_owned()
@@ -167,7 +167,7 @@ fn describe_state(after: Option<&LockInfo>) -> String {
 /// then found no proof of it.
 fn time_until_free(info: &LockInfo) -> Option<Duration> {
     let broken = info.holders.iter().filter(|holder| holder.broken);
-    broken.map(format::time_left).filter(|left| !left.is_zero()).max()
+    broken.map(times::time_left).filter(|left| !left.is_zero()).max()
 }
 
 /// Describes what the break did. `holders_before` is 0 if the holders weren't counted.
@@ -188,7 +188,7 @@ fn describe_outcome(
         };
     };
 
-    let who = format!("{name}: {} with token {}", format::owner(&holder.owner), holder.token);
+    let who = format!("{name}: {} with token {}", summary::owner(&holder.owner), holder.token);
     let others = match holders_before.saturating_sub(1) {
         0 => String::new(),
         others => format!(" (and {others} more)"),
@@ -202,7 +202,7 @@ fn describe_outcome(
         return format!("{who} lost the lock{others}{repaired}; {state}");
     };
     // A pending break leaves the entry in the record, so `state` would only repeat this holder.
-    let left = format::duration(after.and_then(time_until_free).unwrap_or(ttl));
+    let left = times::duration(after.and_then(time_until_free).unwrap_or(ttl));
     format!(
         "{who}{others} must stop{repaired}; the lock stays busy until then, for about {left} at \
          most\nIf the holder is dead, --now frees the lock immediately."

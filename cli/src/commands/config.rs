@@ -6,7 +6,7 @@
 use crate::config::Settings;
 use crate::config::keys::KEYS;
 use crate::output::exit::CliError;
-use crate::output::format;
+use crate::output::layout;
 use crate::output::stdout;
 
 /// Prints the table. `settings` holds the merged settings from the command line, the environment
@@ -29,6 +29,6 @@ pub(crate) fn show_config(settings: &Settings) -> Result<u8, CliError> {
         }
     }
 
-    stdout::print(&format::table(&rows))?;
+    stdout::print(&layout::table(&rows))?;
     Ok(0)
 }

@@ -13,7 +13,8 @@ use leaselock::diagnosis::{Diagnosis, Feature, Finding, Status, Support, Verdict
 use crate::args::{DoctorArgs, GlobalArgs};
 use crate::config::open;
 use crate::output::exit::CliError;
-use crate::output::format::{self, DEFAULT_COLUMNS};
+use crate::output::format;
+use crate::output::layout::{self, DEFAULT_COLUMNS};
 use crate::output::stdout;
 
 /// How long `--meet` waits for the other `doctor`, which may have to be started by hand.
@@ -120,9 +121,7 @@ fn finding_lines(finding: &Finding) -> String {
     };
     let Finding { check, seen, .. } = finding;
     let took = finding.took.as_secs_f64() * 1000.0;
-    let seen = format!("{} {check}: {seen}", mark.sign);
-    let took = format!("({took:.1} ms)");
-    let mut lines = format::wrap(seen.split(' ').chain([&*took]), " ", DEFAULT_COLUMNS);
+    let mut lines = wrapped(mark.sign, &format!("{check}: {seen} ({took:.1} ms)"));
 
     if let Some(consequence) = finding.consequence {
         // Only a failed check proves that the consequence is real.
@@ -152,11 +151,8 @@ fn feature_lines(support: &Support) -> String {
 
 /// Wraps `text` into lines, with `start` at the beginning of the first.
 fn wrapped(start: &str, text: &str) -> Vec<String> {
-    format::wrap(
-        [start].into_iter().chain(format::printable(text).split(' ')),
-        " ",
-        DEFAULT_COLUMNS,
-    )
+    let line = format!("{start} {}", format::printable(text));
+    layout::fold(&line, 4, DEFAULT_COLUMNS).lines().map(str::to_owned).collect()
 }
 
 /// The symbol at the start of a line, and its ANSI colour code.

@@ -18,9 +18,9 @@ use crate::commands::batches::{self, Named};
 use crate::commands::show;
 use crate::config::open;
 use crate::output::exit::{self, CliError};
-use crate::output::format;
 use crate::output::question;
 use crate::output::stdout;
+use crate::output::{format, summary, user};
 
 /// Erases the success and prints its owner. Asks for confirmation first, unless `--expect-token` or
 /// `--force` was given.
@@ -94,7 +94,7 @@ async fn forget_key(
             (Some(done), _) => {
                 format!(
                     "the success of {} with token {} is",
-                    format::owner(&done.owner),
+                    summary::owner(&done.owner),
                     done.token
                 )
             }
@@ -119,7 +119,7 @@ fn refuse_batch(prefix: &str) -> CliError {
 
 /// Adds the user's identity and reason to the request.
 fn with_user_and_reason(request: Forget, args: &ForgetArgs) -> Forget {
-    let request = request.by(format::user_at_host());
+    let request = request.by(user::user_at_host());
     match &args.reason {
         Some(reason) => request.reason(reason),
         None => request,

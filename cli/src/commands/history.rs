@@ -15,9 +15,9 @@ use crate::clock;
 use crate::commands::batches::{self, Named};
 use crate::config::open;
 use crate::output::exit::{self, CliError};
-use crate::output::format;
 use crate::output::read_progress::ReadProgress;
 use crate::output::stdout;
+use crate::output::{format, layout, summary, times};
 
 /// The table heading for a single name's history. The last column is for remarks, such as a failure
 /// reason.
@@ -70,7 +70,7 @@ fn table(info: &LockInfo) -> String {
     for current in &info.holders {
         rows.push(current_row(current, kind, info.state, current.token.to_string()));
     }
-    format::table(&rows)
+    layout::table(&rows)
 }
 
 /// Returns a row for each past hold, with the columns of [`HEADING`].
@@ -120,7 +120,7 @@ async fn print_merged(
     if let Some(age) = age
         && !global.quiet
     {
-        let age = format::exact_duration(age);
+        let age = times::exact_duration(age);
         format::print_status(&match (is_empty, prefix) {
             (false, _) => format!("within {age}: {}", totals(&history)),
             (true, "") => format!("nothing has run within {age} in {}", store.url()),
@@ -139,26 +139,26 @@ async fn print_merged(
 fn merged_table(history: &History) -> String {
     let mut rows = vec![["FROM", "HELD", "END", "NAME", "HOLDER", ""].map(str::to_owned)];
     for ended in &history.ended {
-        let name = format::key_with_item(&ended.name, ended.item.as_deref());
+        let name = summary::key_with_item(&ended.name, ended.item.as_deref());
         rows.push(past_row(&ended.hold, ended.kind, name));
     }
     for current in &history.current {
-        let name = format::key_with_item(&current.name, current.item.as_deref());
+        let name = summary::key_with_item(&current.name, current.item.as_deref());
         rows.push(current_row(&current.holder, current.kind, current.state, name));
     }
     for batch in &history.batches {
         let remark =
             format!("(a batch: {} succeeded)", format::counted(batch.succeeded, "item", "items"));
         rows.push([
-            format::rfc3339(batch.from),
-            format::duration(batch.to.duration_since(batch.from).unwrap_or_default()),
+            times::rfc3339(batch.from),
+            times::duration(batch.to.duration_since(batch.from).unwrap_or_default()),
             "-".to_owned(),
             batch.prefix.clone(),
             remark,
             String::new(),
         ]);
     }
-    format::table(&rows)
+    layout::table(&rows)
 }
 
 /// Formats a summary such as `41 succeeded, 3 went wrong, 1 running`.
@@ -183,7 +183,7 @@ fn describe_gap(gap: &Gap) -> String {
         Some(time) => format!(
             "{name}: the history is only complete since {}; of earlier runs, it keeps the last \
              failure and the last success",
-            format::rfc3339(time)
+            times::rfc3339(time)
         ),
         None => format!("{name} is unreadable: {}", gap.problem.as_deref().unwrap_or_default()),
     }
@@ -196,24 +196,24 @@ fn past_row(past: &PastHolder, kind: Kind, which: String) -> [String; 6] {
     let may_have_died = matches!(past.ended, EndReason::Expired | EndReason::Broken);
     let by = past.by.as_ref().map(|by| format!("by {by}"));
     [
-        format::rfc3339(past.from),
+        times::rfc3339(past.from),
         held(length, may_have_died),
-        format::end_word(&past.ended).to_owned(),
+        summary::end_word(&past.ended).to_owned(),
         which,
-        format::owner(&past.owner),
-        remarks(&[format::plain_hold(kind, past.is_run), by, past.reason.clone()]),
+        summary::owner(&past.owner),
+        remarks(&[summary::plain_hold(kind, past.is_run), by, past.reason.clone()]),
     ]
 }
 
 /// Like [`past_row`], but for a current hold. The `END` column shows the lock's `state` instead.
 fn current_row(current: &HolderInfo, kind: Kind, state: LockState, which: String) -> [String; 6] {
     [
-        format::rfc3339(current.acquired_at),
+        times::rfc3339(current.acquired_at),
         held(clock::age(current.acquired_at), state == LockState::Expired),
-        format::state_word(state).to_owned(),
+        summary::state_word(state).to_owned(),
         which,
-        format::owner(&current.owner),
-        remarks(&[format::plain_hold(kind, current.is_run), current.owner.note.clone()]),
+        summary::owner(&current.owner),
+        remarks(&[summary::plain_hold(kind, current.is_run), current.owner.note.clone()]),
     ]
 }
 
@@ -223,10 +223,10 @@ fn current_row(current: &HolderInfo, kind: Kind, state: LockState, which: String
 /// when a dead holder was removed, which can be long after it died.
 fn held(length: Duration, may_have_died: bool) -> String {
     if may_have_died {
-        // Add a second, because `format::duration` rounds down and the bound would be too low.
-        format!("<{}", format::duration(length + Duration::from_secs(1)))
+        // Add a second, because `times::duration` rounds down and the bound would be too low.
+        format!("<{}", times::duration(length + Duration::from_secs(1)))
     } else {
-        format::duration(length)
+        times::duration(length)
     }
 }
 

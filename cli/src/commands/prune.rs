@@ -13,9 +13,9 @@ use crate::args::{Also, GlobalArgs, PruneArgs};
 use crate::clock;
 use crate::config::open;
 use crate::output::exit::{self, CliError};
-use crate::output::format;
 use crate::output::spinner::{DELAY, Spinner, TICK};
 use crate::output::stdout;
+use crate::output::{format, times};
 use crate::sys::signals::{self, Signals};
 
 /// Interval between progress lines when stderr isn't a terminal. A run can take an hour, and the
@@ -142,7 +142,7 @@ fn kind_text(kind: PrunedKind) -> &'static str {
 fn reason_text(reason: KeptReason, older_than: Duration) -> String {
     let text = match reason {
         KeptReason::Recent => {
-            return format!("used within the last {}", format::exact_duration(older_than));
+            return format!("used within the last {}", times::exact_duration(older_than));
         }
         KeptReason::Held => "may still be held",
         KeptReason::ResultRetained => "succeeded, and the retention has not expired",

@@ -20,9 +20,11 @@ use crate::commands::batches::{self, Named};
 use crate::commands::history;
 use crate::config::open;
 use crate::output::exit::CliError;
-use crate::output::format::{self, field, time_and_age};
+use crate::output::layout::{self, field};
 use crate::output::read_progress::ReadProgress;
 use crate::output::stdout;
+use crate::output::times::{self, time_and_age};
+use crate::output::{format, summary};
 
 /// The `--json` output. A lock and a batch can share a name, but have no fields in common, so both
 /// can be flattened into one object.
@@ -93,9 +95,9 @@ async fn output_of_last_failure(store: &Store, info: &LockInfo) -> Option<String
 fn failure_lines(failure: &PastHolder, output: &str) -> Vec<String> {
     let heading = format!(
         "last failure  {} on {}, after {}: {}",
-        format::rfc3339(failure.to),
+        times::rfc3339(failure.to),
         failure.owner.host,
-        format::duration(failure.to.duration_since(failure.from).unwrap_or_default()),
+        times::duration(failure.to.duration_since(failure.from).unwrap_or_default()),
         failure.reason.as_deref().unwrap_or(failure.ended.as_str()),
     );
     let mut lines = vec![format::printable(&heading)];
@@ -112,10 +114,10 @@ pub(super) fn lines(info: &LockInfo) -> Vec<String> {
     let kind = info.kind.unwrap_or(Kind::Lock);
 
     let mut lines = vec![field(kind.as_str(), &format::printable(&info.name))];
-    let usage = format::usage(info).map_or_else(String::new, |usage| format!(" ({usage})"));
-    lines.push(field("state", &format!("{}{usage}", format::state_word(info.state))));
+    let usage = summary::usage(info).map_or_else(String::new, |usage| format!(" ({usage})"));
+    lines.push(field("state", &format!("{}{usage}", summary::state_word(info.state))));
     if info.attempts > 0 {
-        lines.push(field("attempts", &format::failed_attempts(info)));
+        lines.push(field("attempts", &summary::failed_attempts(info)));
     }
     if let Some(problem) = &info.problem {
         lines.push(field("problem", &format::printable(problem)));
@@ -165,7 +167,7 @@ fn period_lines(period: &PeriodInfo) -> Vec<String> {
     };
     let age = clock::age(period.end);
     if !age.is_zero() {
-        end += &format!(" ({} ago)", format::duration(age));
+        end += &format!(" ({} ago)", times::duration(age));
     }
     let mut lines = vec![
         field("period", &format!("{start} to {end}")),
@@ -183,13 +185,13 @@ fn format_period_boundary(period: &PeriodInfo, time: SystemTime) -> String {
     match Schedule::from_record(&period.schedule).and_then(|schedule| schedule.period_at(time)) {
         Ok(next) if next.start() == time => next.start_text(),
         // This host doesn't know the time zone, or has different rules for it.
-        _ => format!("{} (not in the job's time zone)", format::rfc3339(time)),
+        _ => format!("{} (not in the job's time zone)", times::rfc3339(time)),
     }
 }
 
 /// Formats the block for one holder. It ends with the time left on the lease, if that is known.
 fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
-    let mut lines = vec![field("holder", &format::owner(&holder.owner))];
+    let mut lines = vec![field("holder", &summary::owner(&holder.owner))];
     if let Some(note) = &holder.owner.note {
         lines.push(field("  note", &format::printable(note)));
     }
@@ -218,12 +220,12 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
         // Renewals go to the ticket. The entry's timestamps date from the acquisition, so they
         // would make a healthy holder seem to have no time left.
         lines.extend([field("  ticket", &ticket.to_string()), ttl]);
-        lines.extend(holder.remaining.map(|left| field("  left", &format::duration(left))));
+        lines.extend(holder.remaining.map(|left| field("  left", &times::duration(left))));
         return lines;
     }
     let renewed = format!("{}, {} times", time_and_age(holder.renewed_at), holder.renewals);
     lines.extend([field("  renewed", &renewed), ttl]);
-    lines.push(field("  left", &format::duration(format::time_left(holder))));
+    lines.push(field("  left", &times::duration(times::time_left(holder))));
     lines
 }
 
@@ -238,11 +240,11 @@ fn waiter_line(position: usize, waiter: &WaiterInfo, kind: Kind) -> String {
     };
     let line = format!(
         "  {position}  {}{what}, since {}, ticket {}",
-        format::owner(&waiter.owner),
+        summary::owner(&waiter.owner),
         time_and_age(waiter.since),
         waiter.id,
     );
-    format::fold(&line, "  1  ".len(), format::stdout_width())
+    layout::fold(&line, "  1  ".len(), layout::stdout_width())
 }
 
 /// Formats a `--once` key's success.
@@ -251,7 +253,7 @@ fn waiter_line(position: usize, waiter: &WaiterInfo, kind: Kind) -> String {
 /// it does so until the next period or until someone runs `forget`.
 fn done_lines(done: &Completed, has_period: bool) -> Vec<String> {
     let kept = match done.retention {
-        Some(retention) => format::exact_duration(retention),
+        Some(retention) => times::exact_duration(retention),
         None if has_period => "for its period".to_owned(),
         None => "forever".to_owned(),
     };
@@ -262,7 +264,7 @@ fn done_lines(done: &Completed, has_period: bool) -> Vec<String> {
     };
     vec![
         field("success", &time_and_age(done.at)),
-        field("  by", &format::owner(&done.owner)),
+        field("  by", &summary::owner(&done.owner)),
         field("  token", &done.token.to_string()),
         field("  result", &format::printable(&result)),
         field("  kept", &kept),
@@ -279,5 +281,5 @@ fn history_lines(info: &LockInfo) -> Vec<String> {
     for [first, ..] in &mut rows {
         first.insert_str(0, "  ");
     }
-    vec!["history".to_owned(), format::table(&rows)]
+    vec!["history".to_owned(), layout::table(&rows)]
 }

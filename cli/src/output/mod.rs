@@ -5,11 +5,15 @@
 
 pub(crate) mod exit;
 pub(crate) mod format;
+pub(crate) mod layout;
 pub(crate) mod question;
 pub(crate) mod read_progress;
 pub(crate) mod screen;
 pub(crate) mod spinner;
 pub(crate) mod stderr;
 pub(crate) mod stdout;
+pub(crate) mod summary;
+pub(crate) mod times;
+pub(crate) mod user;
 
 pub(crate) use leaselock::redact;

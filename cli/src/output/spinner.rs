@@ -6,7 +6,7 @@
 use std::io;
 use std::time::Duration;
 
-use crate::output::format;
+use crate::output::layout;
 use crate::output::screen;
 use crate::output::stderr;
 
@@ -45,7 +45,7 @@ impl Spinner {
         // Truncate the line: if it wrapped, the next frame would erase only its last row. A width
         // of 0 means unknown, and is treated as 80 columns.
         let columns = screen::columns(io::stderr());
-        let line = format::cut_before_times(line, columns);
+        let line = layout::cut_before_times(line, columns);
 
         // Move the cursor back, because at the right edge the terminal would echo ^C on a new line.
         stderr::write(format!("{CLEAR}{line}\x1b[4D"));

@@ -12,7 +12,7 @@ use leaselock::Store;
 use crate::acquire::guard::{AnyGuard, Tokens};
 use crate::acquire::nested;
 use crate::args::GlobalArgs;
-use crate::output::format;
+use crate::output::{format, summary};
 use crate::sys::process::Environment;
 
 const STORE: &str = "LEASELOCK_STORE";
@@ -123,7 +123,7 @@ impl ChildEnvironment {
         let reason = previous.and_then(|past| past.reason.as_deref()).map(format::printable);
         self.set_or_remove("LEASELOCK_PREVIOUS_REASON", reason);
         self.set_or_remove("LEASELOCK_PREVIOUS_TOKEN", previous.map(|past| past.token.to_string()));
-        let owner = previous.map(|past| format::owner(&past.owner));
+        let owner = previous.map(|past| summary::owner(&past.owner));
         self.set_or_remove("LEASELOCK_PREVIOUS_OWNER", owner);
     }
 

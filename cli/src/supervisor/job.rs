@@ -16,7 +16,7 @@ use crate::args::{GlobalArgs, RunArgs};
 use crate::clock::{self, Timestamp};
 use crate::config::open;
 use crate::output::exit::{self, CliError};
-use crate::output::{format, redact};
+use crate::output::{format, redact, summary};
 use crate::supervisor::done_file::{DoneDirectory, DoneFile};
 use crate::supervisor::environment::ChildEnvironment;
 use crate::supervisor::outcome::Outcome;
@@ -140,7 +140,7 @@ impl Job<'_> {
     }
 
     fn shown_name(&self) -> String {
-        format::key_with_item(&self.name, self.item.as_deref())
+        summary::key_with_item(&self.name, self.item.as_deref())
     }
 
     /// Returns whether a `--once`, either ours or an outer run's, depends on how the child ends.

@@ -22,7 +22,7 @@ use nix::unistd::{Pid, getpid};
 
 use crate::clock::{self, Timestamp};
 use crate::output::exit::{self, CliError};
-use crate::output::{format, redact};
+use crate::output::{format, redact, times};
 use crate::supervisor::done_file::DoneFile;
 use crate::supervisor::outcome::{ChildEnd, LeaseEndCause, Outcome};
 use crate::supervisor::terminal_state::{AfterChildStop, TerminalState};
@@ -394,7 +394,7 @@ impl<'a> Supervisor<'a> {
             AfterChildStop::StopSupervisor(signal) => {
                 // With `--on-lost warn` there is no deadline to report.
                 if self.config.policy.stops_child() {
-                    let left = format::duration(self.deadlines.first().left(Timestamp::now()));
+                    let left = times::duration(self.deadlines.first().left(Timestamp::now()));
                     self.inform(&format!(
                         "the lease is not renewed while leaselock is suspended: it has {left} left"
                     ));

@@ -8,7 +8,7 @@ use leaselock::HolderId;
 use nix::libc::{SIGHUP, SIGINT, SIGQUIT};
 
 use crate::acquire::work_end::WorkEnd;
-use crate::output::{exit, format};
+use crate::output::{exit, times};
 use crate::sys::process::ChildStatus;
 use crate::sys::signals;
 
@@ -86,7 +86,7 @@ impl ChildEnd {
         let cause = if self.was_stopped_for_lease {
             match &self.lease_end_cause {
                 Some(LeaseEndCause::MaxHold(max_hold)) => {
-                    format!("stopped by --max-hold {}", format::exact_duration(*max_hold))
+                    format!("stopped by --max-hold {}", times::exact_duration(*max_hold))
                 }
                 _ => "stopped at the end of its lease".to_owned(),
             }
@@ -151,7 +151,7 @@ impl fmt::Display for LeaseEndCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::MaxHold(max_hold) => {
-                write!(f, "--max-hold {} expired", format::exact_duration(*max_hold))
+                write!(f, "--max-hold {} expired", times::exact_duration(*max_hold))
             }
             Self::Other(text) => f.write_str(text),
         }

@@ -41,7 +41,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::clock::{self, Timestamp};
 use crate::output::exit::{self, CliError};
-use crate::output::format;
+use crate::output::{format, summary};
 use crate::sys::capture;
 use crate::sys::process;
 use crate::sys::procfs::WATCHDOG_NAME;
@@ -214,7 +214,7 @@ impl Watchdog {
         // Freeing the lock lets the next holder start immediately. If any of our work may still be
         // running, leave the lease to expire instead (hazard H42).
         let lock_name = match &leftovers.item {
-            Some(item) => &format::key_with_item(&item.key, Some(&item.text)),
+            Some(item) => &summary::key_with_item(&item.key, Some(&item.text)),
             None => lock_name,
         };
         if !end_after_supervisor_died(running, lock_name, policy).await {

@@ -22,8 +22,8 @@ use crate::args::{AcquireArgs, GlobalArgs, HandleArgs, ReleaseArgs, RenewArgs};
 use crate::commands::detached::file::{Handle, TempHandleFile};
 use crate::config::open;
 use crate::output::exit::{self, CliError};
-use crate::output::format;
 use crate::output::stdout::{self, Delivery};
+use crate::output::{format, user};
 use crate::sys::signals::Signals;
 
 mod file;
@@ -145,7 +145,7 @@ pub(crate) async fn renew(global: &GlobalArgs, args: &RenewArgs) -> Result<u8, C
     // Replace the owner on every renewal, because another job may have taken over the handle. If
     // the record still named the first job, a `--dead-if` check would see that it had ended and
     // free the lock (hazard H54).
-    let label = owner.clone().unwrap_or_else(format::user);
+    let label = owner.clone().unwrap_or_else(user::user);
     let mut lock = store.lock(name).owner(label).auto_renew(false);
     if let Some(note) = note {
         lock = lock.note(note);

@@ -12,7 +12,7 @@ use leaselock::each::{Estimate, Progress, Report, shorten};
 use crate::clock::Timestamp;
 use crate::commands::each::attempt::{Attempt, AttemptEnd};
 use crate::commands::each::worker::FromWorker;
-use crate::output::format;
+use crate::output::{format, times};
 
 /// An attempt is slow once it has taken `SLOW_FACTOR` times the average, and at least `SLOW`.
 const SLOW: Duration = Duration::from_secs(10);
@@ -119,7 +119,7 @@ impl Gauge {
     pub(super) fn last_reading(&self, report: &Report) -> Option<Reading> {
         let (done, failed) = (report.done, report.failures.len());
         let counts = Counts { done, failed, is_given_up: false, is_estimate: false };
-        let time = format!("took {}", format::duration(self.started.elapsed()));
+        let time = format!("took {}", times::duration(self.started.elapsed()));
         (done + failed == self.total).then(|| self.describe(&counts, Some(time)))
     }
 
@@ -160,7 +160,7 @@ impl Gauge {
             }
             Some((age, item)) if left <= running.len() || age > SLOW.max(average * SLOW_FACTOR) => {
                 let item = format::printable(&shorten(item));
-                oldest = Some(format!("running {item} for {}", format::duration(age)));
+                oldest = Some(format!("running {item} for {}", times::duration(age)));
                 // The other jobs may still be getting on with the list.
                 if running.len() == 1 || left <= running.len() {
                     return oldest;
@@ -176,7 +176,7 @@ impl Gauge {
         let Ok(eta) = Duration::try_from_secs_f64((left as f64 / per_second).ceil()) else {
             return oldest;
         };
-        let pace = format!("{}, ETA {}", rate(per_second), format::duration(eta));
+        let pace = format!("{}, ETA {}", rate(per_second), times::duration(eta));
         Some(oldest.map_or(pace.clone(), |oldest| format!("{pace}, {oldest}")))
     }
 

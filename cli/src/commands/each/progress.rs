@@ -18,7 +18,7 @@ use crate::commands::each::gauge::Reading;
 use crate::commands::each::relay::{Relay, Target};
 use crate::output::exit::CliError;
 use crate::output::spinner::{DELAY, Spinner, TICK};
-use crate::output::{format, screen, stderr};
+use crate::output::{layout, screen, stderr};
 use crate::supervisor::job::Job;
 
 /// How often to print progress when there's no bar. Each report adds a line to the user's log.
@@ -99,7 +99,7 @@ fn pass_on(mut relay: Relay, has_bar: bool, next_frame: &Mutex<Frame>) -> Option
 
         let may_draw = has_bar && is_at_start_of_line && started.elapsed() >= DELAY;
         // The spinner takes two columns.
-        let width = || format::columns_or_default(screen::columns(io::stderr())).saturating_sub(2);
+        let width = || layout::columns_or_default(screen::columns(io::stderr())).saturating_sub(2);
         match frame {
             Frame::Live(reading) if may_draw => {
                 spinner.draw(&bar(&reading, width()));

@@ -20,8 +20,8 @@ use super::table::Row;
 use crate::args::{GlobalArgs, LsArgs};
 use crate::commands::batches;
 use crate::output::exit::CliError;
-use crate::output::format;
 use crate::output::read_progress::ReadProgress;
+use crate::output::{format, summary, times};
 
 /// How many records we read before printing their rows.
 ///
@@ -171,7 +171,7 @@ impl<'a> Listing<'a> {
             if info.kind.is_some_and(|kind| kind != Kind::Once) {
                 return None;
             }
-            *self.keys_by_state.entry(format::state_word(info.state)).or_default() += 1;
+            *self.keys_by_state.entry(summary::state_word(info.state)).or_default() += 1;
         }
         // Don't count this key as hidden, because `--all` wouldn't show it either.
         if self.args.failed && !has_failed(&info) {
@@ -232,7 +232,7 @@ pub(super) fn nothing_found(args: &LsArgs, store: &Store, is_empty: bool) -> Str
     let what = if args.once || args.failed { "--once keys" } else { "locks" };
     let finding = if is_empty {
         match args.since {
-            Some(age) => format!("no {what} were used within {}", format::exact_duration(age)),
+            Some(age) => format!("no {what} were used within {}", times::exact_duration(age)),
             None => format!("there are no {what}"),
         }
     } else if args.failed {

@@ -19,8 +19,8 @@ use self::table::Table;
 use crate::args::{GlobalArgs, LsArgs};
 use crate::config::open;
 use crate::output::exit::CliError;
-use crate::output::format;
 use crate::output::stdout::{self, Delivery};
+use crate::output::{format, layout};
 
 /// Prints the listing. If any read failed, the exit code comes from the last error, so that a
 /// script doesn't assume that the listing is complete.
@@ -81,7 +81,7 @@ async fn print_lines(args: &LsArgs, listing: &mut Listing<'_>) -> Result<Deliver
 /// Prints the table in batches, stopping early if stdout's reader goes away. If there are no rows,
 /// the heading is omitted too.
 async fn print_table(listing: &mut Listing<'_>) -> Result<Delivery, CliError> {
-    let mut table = Table::new(format::stdout_width());
+    let mut table = Table::new(layout::stdout_width());
     while let Some(rows) = listing.next_rows().await {
         if rows.is_empty() {
             continue;

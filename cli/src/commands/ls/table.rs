@@ -6,7 +6,7 @@
 use leaselock::inspect::{Kind, LockInfo, LockState};
 
 use crate::clock;
-use crate::output::format;
+use crate::output::{format, layout, summary, times};
 
 /// The cells for one lock or key.
 pub(super) struct Row {
@@ -25,7 +25,7 @@ impl Row {
     pub(super) fn new(info: &LockInfo) -> Self {
         let mut row = Self {
             name: format::printable(&info.name),
-            state: format::state_word(info.state).to_owned(),
+            state: summary::state_word(info.state).to_owned(),
             age: "-".to_owned(),
             left: "-".to_owned(),
             holder: "-".to_owned(),
@@ -33,23 +33,23 @@ impl Row {
         };
 
         if let Some(holder) = info.holders.first() {
-            row.age = format::duration(clock::age(holder.acquired_at));
-            row.holder = format::owner(&holder.owner);
+            row.age = times::duration(clock::age(holder.acquired_at));
+            row.holder = summary::owner(&holder.owner);
             // Omit the time left in two cases. An expired lease has none by the store's clock,
             // whatever the holder's own timestamps say. A lease under a ticket ends when the ticket
             // does, which is unknown unless the queue could be listed.
             let is_known = holder.ticket.is_none() || holder.remaining.is_some();
             if info.state != LockState::Expired && is_known {
-                row.left = format::duration(format::time_left(holder));
+                row.left = times::duration(times::time_left(holder));
             }
         } else if let (LockState::Done, Some(done)) = (info.state, &info.done) {
             // Check the state too, because a success stays in the record after its retention
             // expires. The key is then free, and the row must not suggest that its work is done.
-            row.age = format::duration(clock::age(done.at));
-            row.holder = format::owner(&done.owner);
+            row.age = times::duration(clock::age(done.at));
+            row.holder = summary::owner(&done.owner);
         } else if let (LockState::Failed, Some(failure)) = (info.state, info.last_failure()) {
-            row.age = format::duration(clock::age(failure.to));
-            row.holder = format::owner(&failure.owner);
+            row.age = times::duration(clock::age(failure.to));
+            row.holder = summary::owner(&failure.owner);
         } else if let Some(problem) = &info.problem {
             row.holder = format::printable(problem);
         }
@@ -70,13 +70,13 @@ impl Row {
 
 /// State shared by all batches of one table.
 pub(super) struct Table {
-    layout: format::Table<6>,
+    layout: layout::Table<6>,
     has_heading: bool,
 }
 
 impl Table {
     pub(super) fn new(width: usize) -> Self {
-        Self { layout: format::Table::new(width), has_heading: false }
+        Self { layout: layout::Table::new(width), has_heading: false }
     }
 
     /// Formats the next batch of rows, sorted by name. The first batch includes the heading.
@@ -101,9 +101,9 @@ fn details(info: &LockInfo) -> String {
 
     let mut parts = vec![kind.as_str().to_owned()];
     // For example, "2 of 3 permits" or "shared".
-    parts.extend(format::usage(info));
+    parts.extend(summary::usage(info));
     if info.attempts > 0 {
-        parts.push(format::failed_attempts(info));
+        parts.push(summary::failed_attempts(info));
     }
     // A broken holder stays in the record until it stops or expires. Without this label, the
     // operator would think that the break had no effect.

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::args::{GlobalArgs, LsArgs};
 use crate::clock;
 use crate::output::exit::CliError;
-use crate::output::{format, stdout};
+use crate::output::{format, layout, stdout, summary, times};
 
 /// One line of the `--json` output.
 #[derive(Serialize)]
@@ -71,24 +71,24 @@ fn table(locks: &[LockInfo], jobs: &BTreeMap<HolderId, String>) -> String {
     for lock in locks {
         let holders = holders(lock);
         for waiter in &lock.waiters {
-            let waited = format::duration(clock::age(waiter.since));
-            let mut owner = format::owner(&waiter.owner);
+            let waited = times::duration(clock::age(waiter.since));
+            let mut owner = summary::owner(&waiter.owner);
             if let Some(job) = jobs.get(&waiter.id) {
                 owner = format!("job {}: {owner}", format::printable(job));
             }
             rows.push([lock.name.clone(), waited, owner, holders.clone()]);
         }
     }
-    format::table(&rows)
+    layout::table(&rows)
 }
 
 /// Describes the holders that `lock`'s waiters are waiting for.
 fn holders(lock: &LockInfo) -> String {
     let mut text = match lock.holders.as_slice() {
         [] => "its turn".to_owned(),
-        [holder] => format::owner(&holder.owner),
+        [holder] => summary::owner(&holder.owner),
         [first, others @ ..] => {
-            format!("{} and {} more", format::owner(&first.owner), others.len())
+            format!("{} and {} more", summary::owner(&first.owner), others.len())
         }
     };
     if let Some(kind) = lock.kind

@@ -25,7 +25,7 @@ use crate::acquire::work_end::WorkEnd;
 use crate::acquire::{nested, wait};
 use crate::clock::{self, Timestamp};
 use crate::output::exit::{self, CliError};
-use crate::output::format;
+use crate::output::{summary, times};
 use crate::supervisor::job::{Job, JobKind};
 use crate::supervisor::report::RunOutcome;
 use crate::supervisor::term::{Summary, Term, TermEnd};
@@ -156,8 +156,8 @@ impl Campaign<'_> {
             // see success.
             AcquireOutcome::Done(done) => {
                 self.summary.report.set_outcome(RunOutcome::AlreadyDone);
-                let at = format::rfc3339(done.at);
-                let owner = format::owner(&done.owner);
+                let at = times::rfc3339(done.at);
+                let owner = summary::owner(&done.owner);
                 self.job.inform(&format!("not run again: {owner} succeeded at {at}"));
                 0
             }

@@ -10,7 +10,8 @@ use leaselock::inspect::{EndReason, Kind, LockState};
 use leaselock::status::{JobStatus, LockHealth, Overview, PeriodOutcome};
 
 use crate::commands::status::table;
-use crate::output::format::{self, rfc3339};
+use crate::output::format;
+use crate::output::times::rfc3339;
 
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");

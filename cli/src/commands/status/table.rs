@@ -3,7 +3,8 @@
 use leaselock::status::{Health, JobStatus, LockStatus, Overview, PeriodOutcome};
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
-use crate::output::format::{self, Table};
+use crate::output::layout::{self, Table};
+use crate::output::{format, times};
 
 const HEADING: [&str; 5] = ["JOB", "STATE", "PERIODS", "LAST SUCCESS", "WHY"];
 const LOCK_HEADING: [&str; 3] = ["LOCK", "STATE", "WHY"];
@@ -27,7 +28,7 @@ pub(super) fn render(overview: &Overview, quiet: bool) -> Option<String> {
     if !locks.is_empty() {
         let mut rows = vec![LOCK_HEADING.map(str::to_owned)];
         rows.extend(locks.into_iter().map(lock_cells));
-        tables.push(format::table(&rows));
+        tables.push(layout::table(&rows));
     }
     if tables.is_empty() {
         return None;
@@ -46,7 +47,7 @@ fn job_table(shown: &[&JobStatus]) -> String {
 
     // Job output is printed between the rows, so we format them one at a time. Pass them all in
     // first to fix the column widths.
-    let mut table = Table::new(format::stdout_width());
+    let mut table = Table::new(layout::stdout_width());
     table.lines(&rows);
 
     let mut lines = table.lines(&rows[..1]);
@@ -59,7 +60,7 @@ fn job_table(shown: &[&JobStatus]) -> String {
 
 /// Returns a job's cells, in the order of [`HEADING`].
 pub(super) fn cells(job: &JobStatus) -> [String; 5] {
-    let age = job.age.map_or("-".to_owned(), |age| format!("{} ago", format::duration(age)));
+    let age = job.age.map_or("-".to_owned(), |age| format!("{} ago", times::duration(age)));
     let is_waiting = job.health == Health::Running && !job.waiting_for.is_empty();
     let state = if is_waiting { "waiting".to_owned() } else { job.health.to_string() };
     [job.name.clone(), state, period_symbols(job), age, job.why.clone().unwrap_or_default()]
@@ -114,7 +115,7 @@ pub(super) fn symbol(outcome: PeriodOutcome) -> char {
 /// Long lines are wrapped rather than truncated, because the cause of a failure is often at the
 /// end. Unlike a name, this text can be split anywhere.
 fn end_of_output(job: &JobStatus) -> Vec<String> {
-    let width = format::stdout_width();
+    let width = layout::stdout_width();
     let mut lines = Vec::new();
     for text in last_lines(job.output.as_deref().unwrap_or_default()) {
         let mut line = QUOTE.to_owned();
