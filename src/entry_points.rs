@@ -1,6 +1,6 @@
-//! The methods that lead from the core to the primitives built on it, such as [`Store::election`].
+//! The methods that connect one module's type to another's, such as [`Store::election`].
 //!
-//! They aren't next to their types, so that the core doesn't import those primitives.
+//! They aren't next to their types, because a lower layer would then import a higher one.
 
 use std::sync::Arc;
 
@@ -15,9 +15,27 @@ use crate::election::Election;
 use crate::history::{self, History};
 use crate::once::Once;
 use crate::output::Output;
+use crate::quorum::Quorum;
 #[cfg(feature = "schedule")]
 use crate::status::{self, StatusQuery};
 use crate::store::Store;
+
+impl Quorum {
+    /// Creates a quorum from an odd number of stores, which should fail independently.
+    ///
+    /// All users of a lock must list the same stores with the same prefixes, in any order. Each
+    /// store may have a different prefix. If you replace the [clock](crate::StoreBuilder::clock),
+    /// use the same one for all stores.
+    ///
+    /// # Errors
+    /// Returns [`InvalidOptions`](crate::ErrorKind::InvalidOptions) if:
+    /// - The number of stores is even. That would tolerate no more failures than one store fewer.
+    /// - A store is listed twice, judging by its URL and endpoint. Different credentials don't make
+    ///   it a different store.
+    pub fn new(stores: impl IntoIterator<Item = Store>) -> Result<Self> {
+        Self::of_clients(stores.into_iter().map(|store| store.client).collect())
+    }
+}
 
 impl Store {
     /// Returns a handle for the leader election called `name`.

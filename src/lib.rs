@@ -151,6 +151,7 @@
 
 mod admin;
 mod blocking;
+mod builder;
 pub mod clock;
 pub mod conditional_store;
 #[cfg(feature = "__http")]
@@ -185,6 +186,7 @@ pub use admin::break_lease::{Break, BreakOutcome};
 pub use admin::listing::Listing;
 pub use admin::prune;
 pub use blocking::block_on;
+pub use builder::{StoreBuilder, open};
 pub use driver::client::ShutdownReport;
 pub use history::internal::is_internal_name;
 pub use lease::guard::LockGuard;
@@ -215,7 +217,7 @@ pub use storage::check::diagnosis;
 pub use storage::key::escape::escape;
 #[doc(hidden)]
 pub use storage::open::local_store;
-pub use store::{Store, StoreBuilder, open};
+pub use store::Store;
 
 /// Compiles the examples in the Markdown docs as doctests, so that they stay correct.
 #[cfg(doctest)]

@@ -80,7 +80,7 @@ pub(crate) async fn run(target: &LockTarget, request: Forget) -> Result<Forgotte
     let work = async move {
         // If the store ignored write conditions, we could overwrite a run that started after our
         // read.
-        store.ensure_basic_check().await?;
+        store.check().ensure_basic_check().await?;
 
         // Retries target the result that the first attempt saw, even with `force`. The work may run
         // again between attempts, and its new result must be kept.
@@ -122,11 +122,11 @@ async fn refuse_run(store: &RecordStore, key: &str, snapshot: &Snapshot) -> Resu
     let Some(run) = record.run() else { return Ok(()) };
 
     let store_time =
-        store.time_without_request(snapshot.store_time(), DEFAULT_REQUEST_TIMEOUT).await;
+        store.time().without_request(snapshot.store_time(), DEFAULT_REQUEST_TIMEOUT).await;
     let now = store.clock.now();
     let written = snapshot.last_modified();
     let info =
-        LockInfo::with_expiry_checked(key, record, written, store_time, now, store.time_margin());
+        LockInfo::with_expiry_checked(key, record, written, store_time, now, store.time().margin());
     if info.seems_expired(now.wall.into()) {
         return Err(no_result(key, &format!("the run of {} died or was cut off", *run.owner))
             .with_hint(

@@ -78,7 +78,7 @@ impl Client {
             Arc::new(Services::new(Arc::clone(&store), tasks.clone(), allows_late_renewals));
 
         // A store that starts out verified never needs the store check.
-        if !store.is_verified() {
+        if !store.check().is_verified() {
             // Refreshing the check must never delay program exit, so a shutdown cancels this task.
             // Dropping `services` also cancels it, by closing the channel.
             let store = Arc::clone(&store);
@@ -87,7 +87,7 @@ impl Client {
                 tokio::select! {
                     biased;
                     _ = closing.wait_for(|closing| *closing) => {}
-                    () = store.keep_checked() => {}
+                    () = store.check().keep_checked() => {}
                 }
             });
         }
@@ -175,7 +175,8 @@ impl Client {
     /// Returns the store's time if it's available without a request, and the local time otherwise.
     pub(crate) fn time_for_readers(&self) -> BoxFuture<'_, Result<WallTime>> {
         let store = Arc::clone(&self.store);
-        self.call(async move { Ok(store.time_for_readers(DEFAULT_REQUEST_TIMEOUT).await) }).boxed()
+        self.call(async move { Ok(store.time().for_readers(DEFAULT_REQUEST_TIMEOUT).await) })
+            .boxed()
     }
 
     /// Reads the selected records. This includes free locks, since records outlive a release.
@@ -364,7 +365,7 @@ impl LockTarget {
     /// call with several steps uses this before each later step, so that the check doesn't count
     /// towards its timeout.
     pub(crate) fn wait_without_check(&self, wait: Wait, called: BootTime) -> Wait {
-        wait.extended_by(self.client.store.check_time_since(called))
+        wait.extended_by(self.client.store.check().check_time_since(called))
     }
 
     /// Begins a call for this lock. Returns `None` if its events aren't reported.
@@ -512,7 +513,8 @@ impl LockTarget {
         began: ClockReading,
     ) -> Result<AcquireOutcome> {
         let store = &self.client.store;
-        let deadline = began.boot.plus(CONTENTION_TIMEOUT + store.check_time_since(began.boot));
+        let deadline =
+            began.boot.plus(CONTENTION_TIMEOUT + store.check().check_time_since(began.boot));
         let attempt = || async {
             // The last attempt's ticket would look like a waiter ahead of us.
             self.wait_for_withdrawal().await;

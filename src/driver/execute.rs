@@ -170,7 +170,7 @@ async fn send_read(
 ) -> Response {
     let store = record.store();
     // The machine will retry, so give up early on a hung connection.
-    let timeout = store.read_attempt_timeout(timeout);
+    let timeout = store.latency().read_attempt_timeout(timeout);
     // If we have a version, the record has existed, so be suspicious of a 404 (hazard H30). A 404
     // from a proxy would make a held lock look deleted.
     let doubts_bare_404 = doubts_bare_404 || if_none_match.is_some();
@@ -179,7 +179,7 @@ async fn send_read(
     // The first read from a store also prefetches the cached result of the store check, which saves
     // the first acquisition a round trip.
     let read = store.read(record.key(), if_none_match, on_absence, timeout);
-    Response::Read(store.with_cache_prefetch(timeout, read).await.map(Box::new))
+    Response::Read(store.check().with_cache_prefetch(timeout, read).await.map(Box::new))
 }
 
 /// Performs the machine's compare-and-swap. If the write closes a ticket and is applied, also
@@ -191,7 +191,7 @@ async fn send_write(record: &RecordHandle, write: &Write) -> WriteOutcome {
     // On a store that ignores conditions, this write could overwrite a holder (hazard H14).
     // Acquisitions have already waited for the full store check, but updates and resumed leases
     // haven't.
-    if let Err(error) = store.ensure_basic_check().await {
+    if let Err(error) = store.check().ensure_basic_check().await {
         return WriteOutcome::Failed(error);
     }
 
@@ -238,13 +238,13 @@ async fn answer(record: &RecordHandle, query: &Query, timeout: Duration) -> Resu
             // The store check ignores `timeout`, and keeps running after the acquisition that asked
             // for it has ended. Otherwise callers with short timeouts would keep restarting it and
             // never get a lock.
-            store.ensure_verified().await?;
+            store.check().ensure_verified().await?;
             Ok(QueryResult::StoreChecked)
         }
         // A lease or stored result looks expired, and the store's time may prove it. This can't
         // fail: if the time is unknown, the machine just waits longer.
         Query::StoreTime(unconfirmed) => {
-            Ok(QueryResult::StoreTime(store.fetch_time(*unconfirmed, timeout).await))
+            Ok(QueryResult::StoreTime(store.time().fetch(*unconfirmed, timeout).await))
         }
         // We're about to create the record, and its tokens must start above those of any earlier
         // record with this name.

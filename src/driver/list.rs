@@ -102,7 +102,7 @@ pub(crate) async fn read(
     // that are free.
     let mut store_time = None;
     if read.record.as_deref().is_some_and(can_expire) {
-        store_time = store.time_without_request(read.now, DEFAULT_REQUEST_TIMEOUT).await;
+        store_time = store.time().without_request(read.now, DEFAULT_REQUEST_TIMEOUT).await;
     }
 
     // The record alone can be misleading: it doesn't contain the waiters, and holders in a crowd
@@ -139,7 +139,7 @@ pub(crate) async fn read(
     record.holders.retain(|entry| entry.ticket_id().is_none_or(|id| !gone.contains(&id)));
 
     let now = store.clock.now();
-    let margin = store.time_margin();
+    let margin = store.time().margin();
     let mut info =
         LockInfo::with_expiry_checked(&name, &record, read.last_modified, store_time, now, margin);
     info.read_at = read.now.or(store_time).map(|now| now.at_least);
@@ -233,14 +233,14 @@ pub(crate) async fn tickets(
     // Don't use the local clock: if it were ahead, every waiter would look expired and be skipped.
     // If the store's time is unknown, use the latest write in the listing as a lower bound.
     let known = store_time.and_then(|time| time.extrapolate_to(store.clock.now().boot));
-    let now = match store.time_without_request(known, timeout).await {
+    let now = match store.time().without_request(known, timeout).await {
         Some(time) => Some(time.at_least),
         None => tickets.iter().filter_map(|(_, written)| *written).max(),
     };
 
     let with_age = |(ticket, written): (Ticket, Option<WallTime>)| {
         let age = now.zip(written).map(|(now, written)| now.since(written));
-        ListedTicket { ticket, age: age.map(|age| age.saturating_sub(store.time_margin())) }
+        ListedTicket { ticket, age: age.map(|age| age.saturating_sub(store.time().margin())) }
     };
     Ok(tickets.into_iter().map(with_age).collect())
 }

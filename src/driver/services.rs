@@ -82,10 +82,10 @@ impl Services {
     /// Returns what this process has learned about the store so far.
     pub(super) fn store_profile(&self) -> StoreProfile {
         StoreProfile {
-            round_trip: self.store.round_trip(),
-            write_time: self.store.write_time(),
-            margin: self.store.time_margin(),
-            is_verified: self.store.is_verified(),
+            round_trip: self.store.latency().round_trip(),
+            write_time: self.store.latency().write_time(),
+            margin: self.store.time().margin(),
+            is_verified: self.store.check().is_verified(),
         }
     }
 

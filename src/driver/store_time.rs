@@ -18,9 +18,9 @@ pub(crate) async fn fetch_store_time(
     timeout: Duration,
 ) {
     // Fetch only if something looks expired, and at most once per snapshot.
-    let (now, margin) = (store.clock.now(), store.time_margin());
+    let (now, margin) = (store.clock.now(), store.time().margin());
     if snapshot.needs_store_time(now.wall, margin) || snapshot.has_unconfirmed_expiry(now, margin) {
-        snapshot.on_store_time(store.fetch_time(snapshot.store_time(), timeout).await);
+        snapshot.on_store_time(store.time().fetch(snapshot.store_time(), timeout).await);
     }
 }
 
@@ -43,9 +43,9 @@ pub(crate) async fn initial_token(
     // The response may have no usable time, for example if it came from a cache. If we can't get
     // the store's time any other way without a request, write a probe object and use its
     // Last-Modified time.
-    let bounds = match store.time_without_request(from_response, timeout).await {
+    let bounds = match store.time().without_request(from_response, timeout).await {
         Some(bounds) => bounds,
-        None => store.probe_time(timeout).await?,
+        None => store.time().probe(timeout).await?,
     };
 
     // Advance the bound by the time since we measured it. An outdated bound could be lower than a

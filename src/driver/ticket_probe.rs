@@ -61,7 +61,7 @@ impl TicketProbe<'_> {
         if freshness == Freshness::MayBeCached && is_usable {
             let now = record.store().clock.now();
             let needs_confirmation = self.store_clock
-                && cached.has_unconfirmed_expiry(now, record.store().time_margin());
+                && cached.has_unconfirmed_expiry(now, record.store().time().margin());
             match self.status(record, &cached, now) {
                 // A ticket never reopens, so the snapshot's age doesn't matter.
                 TicketStatus::Ended | TicketStatus::Closed => return Ok(None),
@@ -145,7 +145,7 @@ impl TicketProbe<'_> {
         now: ClockReading,
     ) -> TicketStatus {
         // With no margin, the store's time isn't used as evidence, even if the snapshot has it.
-        let margin = if self.store_clock { Some(record.store().time_margin()) } else { None };
+        let margin = if self.store_clock { Some(record.store().time().margin()) } else { None };
         // The entry in a ticket's record is never under another ticket.
         let no_tickets = TicketStatuses::new();
         // An unconfirmed time can't prove an expiry, but it tells us when to look again.

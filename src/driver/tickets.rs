@@ -167,7 +167,7 @@ pub(super) async fn close(lock: &RecordHandle, ticket: &Ticket, deletes: bool) -
     // other processes can tell that it's dead.
     let deadline = store.clock.now().boot.plus(holder_validity(ticket.ttl));
     let timeout = request_allowance(ticket.ttl);
-    let mut backoff = store.backoff();
+    let mut backoff = store.latency().backoff();
     loop {
         let Err(error) = store.delete_ticket(record.key(), timeout).await else {
             record.on_ticket_deleted();
@@ -216,7 +216,7 @@ async fn close_by_write(record: &RecordHandle, timeout: Duration) -> Result<()> 
 async fn keep_deleting(record: RecordHandle, ttl: Duration) {
     let store = record.store();
     let began = store.clock.now();
-    let mut backoff = store.backoff();
+    let mut backoff = store.latency().backoff();
     loop {
         let pause = backoff.next_delay();
         let is_closing = record.services().ensure_open().is_err();

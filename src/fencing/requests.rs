@@ -100,7 +100,7 @@ impl<'a> ObjectRequests<'a> {
             key,
             retry,
             transfers,
-            backoff: store.backoff(),
+            backoff: store.latency().backoff(),
             padding: access.padding(),
         }
     }
@@ -119,13 +119,16 @@ impl<'a> ObjectRequests<'a> {
                 format!("{path} is reserved for leaselock's lock records and scratch objects");
             return Err(Error::new(ErrorKind::InvalidName, message));
         }
-        if store.is_verified_for_objects() {
+        if store.check().is_verified_for_objects() {
             return Ok(requests);
         }
 
         // A store that ignores conditions or drops metadata would accept every late write. The
         // check can be slow, so restart the timeout afterwards.
-        access.client.call(async move { store.ensure_verified_for_objects().await }).await?;
+        access
+            .client
+            .call(async move { store.check().ensure_verified_for_objects().await })
+            .await?;
         Ok(Self::for_reading(access, path))
     }
 

@@ -187,7 +187,7 @@ pub(super) async fn resume(
 
     // If the bucket has started ignoring preconditions, our renewal may have overwritten a
     // takeover.
-    client.store.ensure_unchanged().await?;
+    client.store.check().ensure_unchanged().await?;
 
     let config = config_for(options, entry)?;
     // A shutdown already in progress would miss the new guard.

@@ -85,14 +85,14 @@ async fn describe(target: &LockTarget, snapshot: &Snapshot) -> Result<LockInfo> 
 
     // Check for expiry, because a crashed holder's entry stays in the record until a takeover.
     let store_time =
-        store.time_without_request(snapshot.store_time(), DEFAULT_REQUEST_TIMEOUT).await;
+        store.time().without_request(snapshot.store_time(), DEFAULT_REQUEST_TIMEOUT).await;
     Ok(LockInfo::with_expiry_checked(
         &target.name,
         record,
         snapshot.last_modified(),
         store_time,
         store.clock.now(),
-        store.time_margin(),
+        store.time().margin(),
     ))
 }
 

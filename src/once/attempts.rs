@@ -84,12 +84,12 @@ impl AttemptLimits {
             // A directory store's reads don't include its time, so fetch that separately.
             let (store_of_task, known) = (Arc::clone(store), snapshot.store_time());
             let time = async move {
-                Ok(store_of_task.time_without_request(known, DEFAULT_REQUEST_TIMEOUT).await)
+                Ok(store_of_task.time().without_request(known, DEFAULT_REQUEST_TIMEOUT).await)
             };
             snapshot.on_store_time(target.client.call_cancellable(time).await?);
 
             let now = store.clock.now();
-            let margin = options.store_clock.then(|| store.time_margin());
+            let margin = options.store_clock.then(|| store.time().margin());
             let retry_in = match age_of_failure(&snapshot, now, margin) {
                 Some(age) if age < self.retry_after => self.retry_after - age,
                 _ => return Ok(Some(snapshot)),
@@ -153,7 +153,7 @@ pub(super) async fn retrying<T, F: Future<Output = Result<T>>>(
 ) -> Result<T> {
     let store = &target.client.store;
     let mut outage = StoreOutage::default();
-    let mut backoff = store.backoff();
+    let mut backoff = store.latency().backoff();
     let mut failures = 0;
     loop {
         target.client.ensure_open()?;

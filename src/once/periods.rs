@@ -422,7 +422,7 @@ impl<'a> PeriodCall<'a> {
         let expected = snapshot.clone();
         let prepare = async move {
             // A store that ignores preconditions would let our write overwrite a run (hazard H14).
-            store.ensure_verified().await?;
+            store.check().ensure_verified().await?;
             if let Some(record) = expected.record() {
                 return Ok(record.clone());
             }
@@ -563,9 +563,9 @@ async fn store_time_at(
     let ask = || {
         let store = Arc::clone(&target.client.store);
         target.client.call(async move {
-            match store.time_without_request(from_response, timeout).await {
+            match store.time().without_request(from_response, timeout).await {
                 Some(bounds) => Ok(bounds),
-                None => store.probe_time(timeout).await,
+                None => store.time().probe(timeout).await,
             }
         })
     };

@@ -241,7 +241,7 @@ impl Success {
     ) -> Recording {
         let store = Arc::clone(&target.client.store);
         let give_up_at = store.clock.now().boot.plus(self.retry_timeout);
-        let mut backoff = store.backoff();
+        let mut backoff = store.latency().backoff();
         let mut lost_entries = LostEntries::default();
         let mut warnings = Warnings::default();
 

@@ -131,7 +131,8 @@ impl Acquisition {
     /// concurrently, so only the longest one counts.
     fn wait_without_checks(&self) -> Wait {
         let members = self.context.members.iter();
-        let longest = members.map(|member| member.store.check_time_since(self.called)).max();
+        let longest =
+            members.map(|member| member.store.check().check_time_since(self.called)).max();
         self.wait.extended_by(longest.unwrap_or_default())
     }
 

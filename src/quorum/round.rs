@@ -156,7 +156,7 @@ impl Round {
     /// Returns the indexes of the members that haven't passed the store check yet.
     fn unverified_members(&self) -> Vec<usize> {
         let members = &self.context.members;
-        (0..members.len()).filter(|index| !members[*index].store.is_verified()).collect()
+        (0..members.len()).filter(|index| !members[*index].store.check().is_verified()).collect()
     }
 
     /// Whether any of the `unverified` members is still pending because its store check is running
@@ -164,7 +164,8 @@ impl Round {
     fn is_delayed_by_check(&self, unverified: &[usize]) -> bool {
         unverified.iter().any(|&index| {
             let store = &self.context.members[index].store;
-            self.tally.is_pending(index) && (store.is_being_checked() || store.is_verified())
+            self.tally.is_pending(index)
+                && (store.check().is_being_checked() || store.check().is_verified())
         })
     }
 

@@ -106,7 +106,7 @@ impl MemberVote {
         // We have to allow some slack. For a new lock, the last store to respond usually has the
         // latest time, and the floor also includes the store's time margin (hazard H9).
         let above_proposal = Duration::from_micros(floor.get().saturating_sub(proposed.get()));
-        if above_proposal > FLOOR_TOLERANCE + self.target.client.store.time_margin() {
+        if above_proposal > FLOOR_TOLERANCE + self.target.client.store.time().margin() {
             report(MemberReport::Refused(snapshot.info(&self.target.name)));
             return;
         }

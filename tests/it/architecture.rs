@@ -17,7 +17,8 @@ const LAYERS: &[&str] = &[
     "election",
     "output",
     "testing", // a fake store for users' tests
-    "store",   // the handle that users open
+    "builder",
+    "store", // the handle that users open
     "once",
     "quorum",
     "lock",    // locks, read-write locks and semaphores
@@ -345,7 +346,7 @@ fn variables_and_http_clients_have_one_source() {
     assert_eq!(offenders("crates/directory/src", &reads, &["_tests.rs"]), [""; 0]);
     // Only the builder and our tests' raw client may read the process's environment. All other code
     // runs on behalf of an open store, and must use that store's variables.
-    let openers = ["src/store.rs", "src/internals.rs"];
+    let openers = ["src/builder.rs", "src/internals.rs"];
     assert_eq!(users_in_library(&["Variables::of_process"], &openers), [""; 0]);
 
     // Unless configured explicitly, these look up the proxy and certificates in the process's

@@ -135,7 +135,7 @@ impl<'a> BreakOperation<'a> {
 
         // If the store ignored write conditions, we could overwrite a holder that acquired the lock
         // after our read.
-        self.store.ensure_basic_check().await?;
+        self.store.check().ensure_basic_check().await?;
 
         let mut progress = Progress::default();
         let mut failures = 0;
@@ -143,8 +143,8 @@ impl<'a> BreakOperation<'a> {
             // We can't create a priority ticket until the full store check has finished, and the
             // check could outlast all our attempts, so wait for it. If it fails, keep retrying
             // without a ticket.
-            if round == MAX_CONFLICTS && self.store.is_being_checked() {
-                let _ = Box::pin(self.store.ensure_verified()).await;
+            if round == MAX_CONFLICTS && self.store.check().is_being_checked() {
+                let _ = Box::pin(self.store.check().ensure_verified()).await;
             }
 
             let snapshot = match self.handle.load().await {
@@ -397,7 +397,8 @@ impl<'a> BreakOperation<'a> {
         fetch_store_time(store, &mut snapshot, DEFAULT_REQUEST_TIMEOUT).await;
 
         let no_tickets = TicketStatuses::new();
-        let evidence = snapshot.evidence(store.clock.now(), Some(store.time_margin()), &no_tickets);
+        let evidence =
+            snapshot.evidence(store.clock.now(), Some(store.time().margin()), &no_tickets);
         let mut entries = snapshot.record().into_iter().flat_map(|record| &record.holders);
         // An entry without its own TTL lasts as long as its ticket, so the age of this record can't
         // show that it has expired.

@@ -394,7 +394,7 @@ impl Pruner {
         let bounds = match read.now {
             Some(bounds) if bounds.is_confirmed => bounds,
             // The store's dates are missing or contradict each other.
-            None if store.dates_its_responses() => return None,
+            None if store.time().is_in_responses() => return None,
             unconfirmed => self.fetch_time(unconfirmed).await?,
         };
 
@@ -404,7 +404,7 @@ impl Pruner {
             at: bounds.at,
             wall: now.wall.minus(now.boot.since(bounds.at)),
             last_modified,
-            margin: store.time_margin(),
+            margin: store.time().margin(),
         })
     }
 
@@ -416,7 +416,7 @@ impl Pruner {
         if let Some(now) = known.and_then(|known| known.extrapolate_to(store.clock.now().boot)) {
             return Some(now);
         }
-        *known = store.fetch_time(unconfirmed, DEFAULT_REQUEST_TIMEOUT).await;
+        *known = store.time().fetch(unconfirmed, DEFAULT_REQUEST_TIMEOUT).await;
         *known
     }
 }

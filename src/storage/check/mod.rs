@@ -2,6 +2,7 @@
 //!
 //! - Start with [`verifier`], which tracks whether the store has passed, and runs the check before
 //!   the first lock.
+//! - [`results`] is the verifier's state.
 //! - [`cache`] saves the result in the store for other processes.
 //! - [`claim`] picks one process to run the check when many need it at once.
 //! - [`leftovers`] removes the scratch objects of interrupted checks.
@@ -21,4 +22,5 @@ mod minio;
 mod own_client;
 mod proof;
 pub(super) mod replica;
+mod results;
 pub(super) mod verifier;

@@ -60,7 +60,7 @@ impl RecordStore {
     /// at all.
     pub(crate) async fn check_deletion(&self) -> Result<DeletionCheck> {
         // This determines the format in which the store expects conditions.
-        self.ensure_basic_check().await?;
+        self.check().ensure_basic_check().await?;
         // Unlike a renewal or a release, pruning can wait until the store is repaired.
         self.verifier.ensure_no_proof()?;
 
@@ -216,7 +216,7 @@ impl RecordStore {
         let update = self.compare_and_swap(&key, Some(&version), &record, policy);
         // Delay the delete. It has no body, so it would usually finish before the store even
         // evaluated the update.
-        let delay = self.rng.up_to(self.write_time());
+        let delay = self.rng.up_to(self.latency().write_time());
         let delete = async {
             self.pause(delay).await;
             self.transport.delete_if(&contested.target, policy.request).await

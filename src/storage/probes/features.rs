@@ -34,7 +34,7 @@ const DATED_RESPONSES: usize = 3;
 impl RecordStore {
     /// Runs every check and probe, regardless of earlier results.
     pub(crate) async fn diagnose_features(&self, purpose: Purpose) -> Diagnosis {
-        let mut steps = self.diagnose(purpose).await;
+        let mut steps = self.check().diagnose(purpose).await;
         let features = match advice::problem_of_check(&steps) {
             Some(problem) => advice::without_locks(&problem),
             None => {
@@ -42,7 +42,7 @@ impl RecordStore {
                 tried.unwrap_or_else(|problem| advice::without_locks(&problem))
             }
         };
-        self.diagnose_replica(&mut steps).await;
+        self.check().diagnose_replica(&mut steps).await;
         Diagnosis::new(steps, features)
     }
 
@@ -134,7 +134,7 @@ impl RecordStore {
             return Err(unfit("the store does not report when an object was written"));
         };
         let Some(response) = &object.response else {
-            let now = self.fetch_time(None, CHECK_REQUEST_TIMEOUT).await;
+            let now = self.time().fetch(None, CHECK_REQUEST_TIMEOUT).await;
             return now
                 .map(drop)
                 .ok_or_else(|| unfit("the store does not report a consistent time"));
@@ -149,7 +149,7 @@ impl RecordStore {
         // A proxy with a wrong clock may send consistent `Date` headers that disagree with
         // `Last-Modified`.
         let excess_age = now.at_least.since(written).saturating_sub(now.at.since(began));
-        if excess_age > self.time_margin() || written > now.at_most {
+        if excess_age > self.time().margin() || written > now.at_most {
             let seconds = excess_age.max(written.since(now.at_least)).as_secs();
             return Err(unfit(format!("Date and Last-Modified are {seconds} s apart")));
         }

@@ -95,7 +95,7 @@ impl RecordStore {
         // Require a verified store: only the condition stops a late copy from overwriting newer
         // versions (hazard H52).
         let is_scratch = write.key.prefix_matches(&self.transport.scratch_folder());
-        if self.is_verified() && !is_scratch { Some(Hedge::Copy) } else { None }
+        if self.check().is_verified() && !is_scratch { Some(Hedge::Copy) } else { None }
     }
 
     /// Sends `write` a second time. Returns `None` if this attempt definitely had no effect.

@@ -29,30 +29,30 @@ use futures::stream::BoxStream;
 use object_store::ObjectMeta;
 use object_store::path::{Path, PathPart};
 use proto::record::{Kind, Mode, Record, RecordError, SalvagedFields, Ticket};
-use proto::storage::{Read, RetryPolicy, StoreTimeBounds, Version, WriteOutcome};
-use proto::types::backoff::Backoff;
+use proto::storage::{Read, RetryPolicy, Version, WriteOutcome};
 use proto::types::error::{Error, ErrorKind, Result};
 use proto::types::holder::{HolderId, Nonce};
 use proto::types::rng::Randomness;
 use proto::types::token::FencingToken;
 use tokio::sync::OnceCell;
 
-use crate::storage::check::diagnosis::{Diagnosis, Steps};
 use crate::storage::check::replica::ReplicaWatch;
-use crate::storage::check::verifier::{Purpose, Verifier};
+use crate::storage::check::verifier::Verifier;
+use crate::storage::key;
 use crate::storage::objects::{
     self, ConflictingObject, FencedObject, NewObject, ObjectWrite, Padding,
 };
+use crate::storage::records::check::StoreCheck;
+use crate::storage::records::latency::Latency;
 use crate::storage::records::listing::ListedRecord;
+use crate::storage::records::time::StoreTime;
 use crate::storage::records::{codec, listing, tickets};
 use crate::storage::write::attempt::ConditionalWrite;
 use crate::storage::write::read_back::{Found, Retries};
-use crate::storage::{check, key};
-use leaselock_io::backend::Backend;
 use leaselock_io::backend::identity::StoreIdentity;
 use leaselock_io::backend::version::{last_modified, version_of};
 use leaselock_io::runtime::clock::{BootTime, Clock, WallTime};
-use leaselock_io::time::store_clock::{self, StoreClock};
+use leaselock_io::time::store_clock::StoreClock;
 use leaselock_io::transport::error::{OnAbsence, RequestError};
 use leaselock_io::transport::hedge::Class;
 use leaselock_io::transport::retry::{OnOutage, ReadRetrier};
@@ -101,6 +101,18 @@ impl RecordStore {
             updates_create: OnceCell::new(),
             inspections: AtomicU64::new(0),
         }
+    }
+
+    pub(crate) fn check(&self) -> StoreCheck<'_> {
+        StoreCheck { transport: &self.transport, verifier: &self.verifier, replica: &self.replica }
+    }
+
+    pub(crate) fn time(&self) -> StoreTime<'_> {
+        StoreTime { transport: &self.transport, store_clock: &self.store_clock }
+    }
+
+    pub(crate) fn latency(&self) -> Latency<'_> {
+        Latency { transport: &self.transport }
     }
 
     /// Whether any given name definitely refers to the same record in both stores. A store without
@@ -347,7 +359,7 @@ impl RecordStore {
         // This write may have revealed that the bucket has changed since its check. Unless the
         // store passes again, the write may have overwritten a later holder's.
         if matches!(outcome, WriteOutcome::Applied(_))
-            && let Err(error) = self.ensure_unchanged().await
+            && let Err(error) = self.check().ensure_unchanged().await
         {
             return WriteOutcome::Unknown(error);
         }
@@ -501,213 +513,6 @@ impl RecordStore {
         let mut record = Record::free(key::kind_of(key), 1, FencingToken::ZERO);
         record.nonce = Nonce::from_random(self.rng.bits());
         record
-    }
-
-    // The store check, which verifies that conditional writes are honoured. See `Verifier`.
-
-    /// Whether a write that adds a holder may be sent without running the store check first. A
-    /// store that ignores conditions would give a lock two holders.
-    ///
-    /// True once the store has passed, either in this process or according to the check cache. True
-    /// from the start if the store is local or the user has disabled the check.
-    pub(crate) fn is_verified(&self) -> bool {
-        self.verifier.is_verified()
-    }
-
-    /// Whether a fenced object may be written without running the store check first. The store must
-    /// be known both to honour conditions and to preserve metadata, which holds the fencing token.
-    pub(crate) fn is_verified_for_objects(&self) -> bool {
-        self.verifier.is_verified_for_objects()
-    }
-
-    /// Whether the user has disabled the check for a store that would otherwise need it.
-    pub(crate) fn skips_needed_check(&self) -> bool {
-        self.verifier.is_trusted() && !self.transport.backend().is_local()
-    }
-
-    /// Whether writes are blocked on a running check. A quorum uses this to distinguish a member
-    /// that is being checked from one that isn't responding.
-    pub(crate) fn is_being_checked(&self) -> bool {
-        self.verifier.is_being_checked()
-    }
-
-    /// Returns how much time since `since` was spent on the latest check that the store passed.
-    ///
-    /// That time doesn't count towards any timeout. The machine handles this within a single
-    /// acquisition, but a multi-step call must extend each later step's wait by this amount.
-    pub(crate) fn check_time_since(&self, since: BootTime) -> Duration {
-        self.verifier.check_time_since(since)
-    }
-
-    /// Runs the store check unless the store is already verified. Call this before any write that
-    /// adds a holder, since a store that ignores conditions would give a lock two holders.
-    ///
-    /// The check races writers on scratch objects, and takes hundreds of requests. If another
-    /// process is running it, we wait for that result. After a failure, the next call checks again,
-    /// unless the store let two writers win.
-    pub(crate) async fn ensure_verified(&self) -> Result<()> {
-        self.verifier.ensure_verified(&self.transport).await
-    }
-
-    /// Rechecks the store if a write has shown that it has changed since it passed (hazard H52).
-    pub(crate) async fn ensure_unchanged(&self) -> Result<()> {
-        if self.verifier.is_contradicted() {
-            Box::pin(self.ensure_verified()).await?;
-        }
-        Ok(())
-    }
-
-    /// Repeats the store check whenever the pass becomes stale or is contradicted. Never returns,
-    /// so drop the future when the store is no longer in use.
-    pub(crate) async fn keep_checked(&self) {
-        self.verifier.keep_checked(&self.transport).await;
-    }
-
-    /// Runs the short check if it's still needed. Call this before any record write that adds no
-    /// holder.
-    ///
-    /// It takes about 10 requests, so a renewal needn't wait for the full check, and it determines
-    /// the format in which the store expects conditions. A cached pass of any age makes it
-    /// unnecessary.
-    pub(crate) async fn ensure_basic_check(&self) -> Result<()> {
-        self.verifier.ensure_basic_check(&self.transport).await
-    }
-
-    /// Like [`ensure_verified`](Self::ensure_verified), but also requires the store to preserve
-    /// metadata. A fenced object keeps its token there, and without it a former holder could
-    /// overwrite the object.
-    pub(crate) async fn ensure_verified_for_objects(&self) -> Result<()> {
-        self.verifier.ensure_verified_for_objects(&self.transport).await
-    }
-
-    /// Awaits `read`. Unless the store is already verified, the first call also fetches the cached
-    /// check result concurrently, which saves the first acquisition a round trip.
-    pub(crate) fn with_cache_prefetch<T>(
-        &self,
-        timeout: Duration,
-        read: impl Future<Output = T>,
-    ) -> impl Future<Output = T> {
-        // Not an `async fn`, which would store `read` twice and enlarge every poll's future.
-        self.verifier.with_cache_prefetch(&self.transport, timeout, read)
-    }
-
-    /// Runs the store check regardless of earlier results, and records the outcome:
-    ///
-    /// - A pass verifies the store for this process and, through the cache, for others.
-    /// - A proof that the store is unfit does the opposite.
-    /// - Any other fault of the store removes the cached pass, but processes that have already
-    ///   verified the store keep using it. An outage or a denial changes nothing.
-    pub(in crate::storage) async fn diagnose(&self, purpose: Purpose) -> Steps {
-        self.verifier.diagnose(&self.transport, purpose).await
-    }
-
-    /// Adds a warning to `diagnosis` if the bucket's records turn out to be replicas.
-    pub(in crate::storage) async fn diagnose_replica(&self, diagnosis: &mut Steps) {
-        self.replica.diagnose(&self.transport, diagnosis).await;
-    }
-
-    /// Waits up to `timeout` for another process with the same `name`, then races against it on the
-    /// same scratch objects.
-    ///
-    /// This exposes a store whose conditions are only atomic among clients of one host, mount or
-    /// region. The result isn't remembered.
-    pub(crate) async fn diagnose_together(&self, name: &str, timeout: Duration) -> Diagnosis {
-        check::diagnosis::run_together(&self.transport, name, timeout).await
-    }
-
-    // The store's time. See `StoreClock`.
-
-    /// Returns how much the store's clock may overstate an age, given that dates are rounded down
-    /// and may come from different hosts. A contender must wait this much longer, or it could take
-    /// over a live lease.
-    pub(crate) fn time_margin(&self) -> Duration {
-        store_clock::margin(self.transport.backend())
-    }
-
-    /// Returns `from_response` if set, or else the store's time if that's available without a
-    /// request.
-    ///
-    /// Cloud stores report their time only in responses, and user-supplied clients need a probe, so
-    /// for those the fallback is always `None`.
-    pub(crate) async fn time_without_request(
-        &self,
-        from_response: Option<StoreTimeBounds>,
-        timeout: Duration,
-    ) -> Option<StoreTimeBounds> {
-        match from_response {
-            Some(now) => Some(now),
-            None => self.store_clock.fetch_without_request(&self.transport, timeout).await,
-        }
-    }
-
-    /// Returns the store's time if that's available without a request, and otherwise the local
-    /// time. Used for display when no response has supplied the time.
-    pub(crate) async fn time_for_readers(&self, timeout: Duration) -> WallTime {
-        match self.time_without_request(None, timeout).await {
-            Some(now) => now.at_least,
-            None => self.clock.now().wall,
-        }
-    }
-
-    /// Fetches a time that can prove an expiry, which may take requests. `from_response` is the
-    /// [`Read::now`] that needs confirming, if any. Returns `None` if there's no trustworthy time.
-    pub(crate) async fn fetch_time(
-        &self,
-        from_response: Option<StoreTimeBounds>,
-        timeout: Duration,
-    ) -> Option<StoreTimeBounds> {
-        match from_response {
-            Some(time) if time.is_confirmed => Some(time),
-            Some(_) => self.store_clock.fetch_by_probe(&self.transport, timeout).await,
-            None => self.store_clock.fetch(&self.transport, timeout).await,
-        }
-    }
-
-    /// Whether the store reports its time in responses. If so, a read without [`Read::now`] means
-    /// that its clock can't be used.
-    pub(crate) fn dates_its_responses(&self) -> bool {
-        matches!(self.transport.backend(), Backend::Cloud { .. })
-    }
-
-    /// Determines the store's time by writing a scratch object, reading its `Last-Modified` and
-    /// deleting it. This works on any backend, and is the last resort for a new record's first
-    /// token.
-    ///
-    /// The result isn't validated against earlier dates, so it must not be used to end a lease. See
-    /// [`store_clock::probe`].
-    pub(crate) async fn probe_time(&self, timeout: Duration) -> Result<StoreTimeBounds> {
-        store_clock::probe(&self.transport, timeout).await
-    }
-
-    // Latencies and delays. See `Transport`.
-
-    /// Returns the per-attempt timeout for a read that the caller retries, at most `timeout`. It
-    /// adapts to the store's latency, so that one lost packet doesn't use up all of the caller's
-    /// time.
-    pub(crate) fn read_attempt_timeout(&self, timeout: Duration) -> Duration {
-        self.transport.read_attempt_timeout(timeout)
-    }
-
-    /// Returns the typical read latency, or zero before the first read.
-    pub(crate) fn round_trip(&self) -> Duration {
-        self.transport.usual_read_time()
-    }
-
-    /// Whether the store has responded to any of our reads, which shows that its address is
-    /// correct.
-    pub(crate) fn has_responded(&self) -> bool {
-        self.transport.has_responded()
-    }
-
-    /// Returns the typical write latency, or zero before the first write.
-    pub(crate) fn write_time(&self) -> Duration {
-        self.transport.usual_write_time()
-    }
-
-    /// Returns a new exponential backoff with jitter, for retrying a failed request. The first
-    /// delay may be longer on a slow store, which would just throttle a quick retry.
-    pub(crate) fn backoff(&self) -> Backoff {
-        self.transport.backoff()
     }
 }
 
