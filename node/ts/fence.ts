@@ -70,6 +70,9 @@ export class Objects {
    * A delayed request can recreate an object that has since been deleted. The call sends a single request, and needs
    * two copies of the data in memory.
    *
+   * Don't guard a job by creating an "I have started" object. If the job crashes, the object remains and the job can
+   * never run again. Use `Store.once` instead.
+   *
    * @throws {LeaselockError} With the code "AlreadyExists" if the object already exists.
    * @throws {UnconfirmedError} The object may or may not have been written.
    */

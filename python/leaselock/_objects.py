@@ -50,6 +50,10 @@ class Objects:
         The call sends a single request, and needs two copies of the data in
         memory, or three for a buffer other than `bytes`.
 
+        Don't guard a job by creating an "I have started" object. If the job
+        crashes, the object remains and the job can never run again. Use
+        `Store.once` instead.
+
         Raises `AlreadyExists` if the object exists.
         """
         wait(self._handle().put_new(path, to_bytes(data)))

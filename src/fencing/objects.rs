@@ -252,6 +252,9 @@ impl Objects {
     /// that a slow writer might still try to create. Its call would succeed, although readers have
     /// moved past that name.
     ///
+    /// Don't guard a job by creating an "I have started" object. If the job crashes, the object
+    /// remains and the job can never run again. Use [`once`](crate::Store::once) instead.
+    ///
     /// This costs one write and needs no lock. If the write is applied but its response is lost,
     /// the call recognises its own write and succeeds.
     ///
