@@ -159,7 +159,8 @@ impl Each {
     /// - A worker whose attempts are failing leaves it to the other workers. If it sees none, it
     ///   makes the attempt itself after about 5 s.
     /// - If the item has crashed, the attempt waits until no other item of [the same
-    ///   call](Self::run_concurrently) is running.
+    ///   call](Self::run_concurrently) is running. A concurrent call that [waits](Self::wait) also
+    ///   lets the items of other calls end first.
     ///
     /// Without a limit, a worker tries each item at most once. A call that has had successes tries
     /// every item before giving up on it, so a bad item gets an attempt or two from each such call

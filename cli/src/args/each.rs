@@ -30,8 +30,8 @@ pub(crate) struct EachArgs {
     ///
     /// Every attempt that fails, crashes or is interrupted counts, on any host. A worker whose own
     /// attempts are failing leaves an item's last attempt to other workers. With several jobs, a
-    /// crashed item's last attempt runs alone, so it waits until no other item is running on any
-    /// host.
+    /// crashed item's last attempt runs alone, so it waits until no other item of this call is
+    /// running. Without --no-wait, it also waits for the items that other calls are running.
     ///
     /// Without a limit, every call whose other items succeed tries a failed item. After that, the
     /// item is left for a later call.
