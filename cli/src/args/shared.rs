@@ -157,7 +157,7 @@ pub(crate) struct KeyArgs {
     ///
     /// Use this to catch a key that is reused for a different request, such as another amount. Only
     /// a hash of TEXT is stored. If TEXT is a JSON object or array, whitespace and member order are
-    /// ignored.
+    /// ignored. A bare amount is compared as text, so 10.00 differs from 10.
     #[arg(long, value_name = "TEXT", value_parser = not_empty, allow_hyphen_values = true)]
     #[arg(help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) fingerprint: Option<String>,
