@@ -34,6 +34,9 @@ export interface Leader {
  *
  * - Holding it keeps the process alive, because a leader is often just waiting.
  * - Once the store has responded to a candidate that has no timeout, the candidate waits through outages of any length.
+ *
+ * After a term that failed or reached `maxHoldMs`, the candidate leaves the free lock to the others for 5 seconds. If
+ * you release the guard yourself, call `markFailed` first, or the term counts as a good one.
  */
 export class Election extends Lock {
   readonly #native: NativeElection;

@@ -30,6 +30,10 @@ class Election(Lock):
     leader, so `with election as guard:` waits until this process is elected.
     `guard.token` is the leader's term, a number that increases with each new
     leader.
+
+    After a term that failed or reached `max_hold`, the candidate leaves the
+    free lock to the others for 5 seconds by default. If you release the guard
+    yourself, call `mark_failed` first, or the term counts as a good one.
     """
 
     __slots__ = ()

@@ -129,6 +129,8 @@ class Guard(Leased):
         exception's class as the reason. If you mark a guard more than once, the
         last mark wins. Marking has no effect once the lease is released or
         lost.
+
+        A plain `release` can't see your exception, so mark the guard first.
         """
         self._handle.mark(True, reason, by_default=False)
 
@@ -146,7 +148,7 @@ class Guard(Leased):
         """Who held the lock before you, and how their hold ended.
 
         A dict like those in `Lock.inspect()["history"]`, or None if you're the
-        first holder.
+        first holder. It's also None after a hand-off within this process.
 
         The previous holder may have left its work half done if `ended` is
         "failed" or "interrupted" (see `mark_failed`), "expired" (it stopped

@@ -276,6 +276,7 @@ class Lock:
         """Continue a lease that another process detached, and return a `Guard`.
 
         `holder` is the "holder" value in the dict that `Guard.detach` returned.
+        The lease keeps its TTL, but takes this lock's `owner` and `note`.
         """
         acquisition = self._resume(holder)
         try:

@@ -46,6 +46,9 @@ class Objects:
     def put_new(self, path: str, data: Bytes) -> None:
         """Create an object without taking a lock.
 
+        Don't use it to mark a job as started: after a crash, the object remains
+        and the job can never run again. Use `Store.once` instead.
+
         A delayed request can recreate an object that has since been deleted.
         The call sends a single request, and needs two copies of the data in
         memory, or three for a buffer other than `bytes`.
