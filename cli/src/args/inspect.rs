@@ -89,7 +89,8 @@ pub(crate) struct StatusArgs {
     /// How late a job may start or finish
     ///
     /// The default is 1h or half a period, whichever is shorter. This option is ignored with
-    /// --succeeded-within.
+    /// --succeeded-within. It applies to every job checked, so check a job that needs longer
+    /// separately.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) grace: Option<Duration>,
     /// Maximum age of each NAME's last success
