@@ -135,7 +135,9 @@ class Lock:
 
         Ctrl-C interrupts the wait within about 50 ms, without leaving the lock
         held. The same applies if a framework such as Temporal cancels your
-        thread by raising an exception in it.
+        thread by raising an exception in it. An interrupted call leaves the
+        lock's queue in the background, so in a process that may then be frozen,
+        as on AWS Lambda, limit the wait with `timeout`, not `signal.alarm`.
 
         Args:
         - `blocking`: if False, return False instead of waiting for a busy lock.

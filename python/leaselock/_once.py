@@ -191,7 +191,9 @@ class Once:
 
         Commit inside `work`. If `work` writes to a database transaction that's
         rolled back after this call, the writes are lost, but the key stays done
-        and every retry gets the old result.
+        and every retry gets the old result. In Django, use
+        `transaction.atomic(durable=True)` inside `work`, which raises an error
+        if there's an enclosing transaction.
 
         The result is stored as at most 64 KiB of JSON, and must compare equal
         after a JSON round trip. Every call, including the first, returns the
