@@ -51,7 +51,10 @@ export interface LeaseOptions {
    * If false, the waiter trusts neither clock, and first watches the lease for a full TTL.
    */
   storeClock?: boolean | undefined;
-  /** Whether a release hands the lock directly to a waiter on the same `Store`, without a request. Defaults to true. */
+  /**
+   * Whether a release hands the lock directly to a waiter on the same `Store`, without a request. Defaults to true.
+   * Each holder gets its own token, but the store keeps showing the first.
+   */
   localHandoff?: boolean | undefined;
 }
 

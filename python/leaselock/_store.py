@@ -113,6 +113,7 @@ class Store(BaseStore):
           have waited for half of `ttl`.
         - `local_handoff`: if True, a release passes the lock straight to a
           waiting thread or task in this process, with no request to the store.
+          Each holder gets its own token, but the store keeps showing the first.
         - `polling`: a `Polling` that sets how often a waiter polls the lock.
         - `store_clock`: how a waiter decides that the holder's lease has
           expired. If True (the default), the waiter takes over immediately when
