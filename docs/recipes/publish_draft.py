@@ -10,6 +10,7 @@
 # - Copy with a single CopyObject request. This limits the file to 5 GB. s3fs's own copy and move use a multipart copy
 #   for large files. Its final request doesn't need the draft, so a frozen holder could still publish.
 # - With adlfs or gcsfs, replace the `call_s3` line with `files.cp_file(draft, "lake/report.csv")`.
+# - A reader that downloads the file in several requests must pin them to one ETag, or it can get a mix of two versions.
 # - Under `once`, take the file's lock around the call, and publish with that lock's guard, because every key has its
 #   own tokens:
 #
