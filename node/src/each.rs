@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use futures::lock::Mutex;
 use leaselock::each::Report;
+use leaselock::set_given;
 use napi::bindgen_prelude::Either;
 use napi_derive::napi;
 use serde::Deserialize;
@@ -40,23 +41,13 @@ impl Each {
         let given: AttemptOptions = options::parse(&options)?;
         let each = store.inner.each(prefix);
         let mut each = each.options(options::lease_options(&options)?).trust_key(given.trust_key);
-        if let Some(ms) = given.retention_ms {
-            each = each.retention(options::duration(ms));
-        }
-        if let Some(limit) = given.max_attempts {
-            each = each.max_attempts(limit);
-        }
-        if let Some(ms) = given.retry_after_ms {
-            each = each.retry_after(options::duration(ms));
-        }
-        if let Some(ms) = given.record_timeout_ms {
-            each = each.record_timeout(options::duration(ms));
-        }
+        set_given!(each: retention(given.retention_ms.map(options::duration)));
+        set_given!(each: max_attempts(given.max_attempts));
+        set_given!(each: retry_after(given.retry_after_ms.map(options::duration)));
+        set_given!(each: record_timeout(given.record_timeout_ms.map(options::duration)));
 
         let BatchOptions { max_failures } = options::parse(&options)?;
-        if let Some(limit) = max_failures {
-            each = each.max_failures(limit);
-        }
+        set_given!(each: max_failures(max_failures));
         Ok(Self { each })
     }
 

@@ -1,8 +1,8 @@
 //! [`Once`] runs work once per key or period. `ts/once.ts` calls the user's work.
 
-use leaselock::ErrorKind;
 use leaselock::once::{Run, Start};
 use leaselock::schedule::Schedule;
+use leaselock::{ErrorKind, set_given};
 use napi::bindgen_prelude::{Either, Uint8ArraySlice};
 use napi_derive::napi;
 use serde::Deserialize;
@@ -80,18 +80,10 @@ impl Once {
 
         let given: AttemptOptions = options::parse(&options)?;
         let mut once = once.options(options::lease_options(&options)?).trust_key(given.trust_key);
-        if let Some(ms) = given.retention_ms {
-            once = once.retention(options::duration(ms));
-        }
-        if let Some(limit) = given.max_attempts {
-            once = once.max_attempts(limit);
-        }
-        if let Some(ms) = given.retry_after_ms {
-            once = once.retry_after(options::duration(ms));
-        }
-        if let Some(ms) = given.record_timeout_ms {
-            once = once.record_timeout(options::duration(ms));
-        }
+        set_given!(once: retention(given.retention_ms.map(options::duration)));
+        set_given!(once: max_attempts(given.max_attempts));
+        set_given!(once: retry_after(given.retry_after_ms.map(options::duration)));
+        set_given!(once: record_timeout(given.record_timeout_ms.map(options::duration)));
         Ok(Self { once })
     }
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use leaselock::once::Forget;
-use leaselock::{ErrorKind, FencingToken, LockOptions, Payload};
+use leaselock::{ErrorKind, FencingToken, LockOptions, Payload, set_given};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -48,16 +48,14 @@ pub(crate) fn lease_options(json: &str) -> napi::Result<LockOptions> {
     let given: LeaseOptions = parse(json)?;
 
     let mut options = LockOptions::new();
-    options.ttl = given.ttl_ms.map(duration);
-    options.renew_every = given.renew_every_ms.map(duration);
-    options.auto_renew = given.auto_renew.unwrap_or(options.auto_renew);
-    options.max_hold = given.max_hold_ms.map(duration);
-    options.owner = given.owner;
-    options.note = given.note;
-    options.payload = given.payload.as_deref().map(payload).transpose()?;
-    options.fair = given.fair.unwrap_or(options.fair);
-    options.store_clock = given.store_clock.unwrap_or(options.store_clock);
-    options.local_handoff = given.local_handoff.unwrap_or(options.local_handoff);
+    set_given!(options: ttl(given.ttl_ms.map(duration)), max_hold(given.max_hold_ms.map(duration)));
+    set_given!(options: renew_every(given.renew_every_ms.map(duration)));
+    set_given!(options: owner(given.owner), note(given.note), auto_renew(given.auto_renew));
+    set_given!(options: payload(given.payload.as_deref().map(payload).transpose()?));
+    set_given!(options: store_clock(given.store_clock), local_handoff(given.local_handoff));
+    if given.fair == Some(true) {
+        options = options.fair();
+    }
     Ok(options)
 }
 
@@ -83,11 +81,6 @@ pub(crate) fn forget(json: &str) -> napi::Result<Forget> {
         let message = "forget() needs { force: true }, or for a key { expect: token }";
         return Err(errors::new(ErrorKind::InvalidOptions, message));
     };
-    if let Some(reason) = given.reason {
-        request = request.reason(reason);
-    }
-    if let Some(by) = given.by {
-        request = request.by(by);
-    }
+    set_given!(request: reason(given.reason), by(given.by));
     Ok(request)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use leaselock::ErrorKind;
+use leaselock::{ErrorKind, set_given};
 use napi_derive::napi;
 use serde::Deserialize;
 
@@ -37,12 +37,8 @@ impl StoreBuilder {
         let mut builder = leaselock::Store::builder(url)
             .options(options.storage_options)
             .environment(options.env);
-        if let Some(prefix) = options.prefix {
-            builder = builder.prefix(prefix);
-        }
-        if let Some(check) = options.check {
-            builder = builder.check_preconditions(check);
-        }
+        set_given!(builder: prefix(options.prefix));
+        set_given!(builder: check_preconditions(options.check));
         Ok(Self { builder: Some(builder) })
     }
 
@@ -108,12 +104,8 @@ impl Store {
         has_leader: Vec<String>,
     ) -> Call {
         let mut status = self.inner.status().of(names);
-        if let Some(ms) = grace_ms {
-            status = status.grace(options::duration(ms));
-        }
-        if let Some(ms) = age_ms {
-            status = status.succeeded_within(options::duration(ms));
-        }
+        set_given!(status: grace(grace_ms.map(options::duration)));
+        set_given!(status: succeeded_within(age_ms.map(options::duration)));
         for (lock, ms) in held_at_most_ms {
             status = status.held_at_most(lock, options::duration(ms));
         }

@@ -43,16 +43,6 @@ impl<'py> FromPyObject<'_, 'py> for JsonPayload {
     }
 }
 
-/// Calls each of the given setters on `$builder`, skipping those whose value is `None`.
-macro_rules! set_given {
-    ($builder:ident: $($setter:ident($value:expr)),+) => {$(
-        if let Some(value) = $value {
-            $builder = $builder.$setter(value);
-        }
-    )+};
-}
-pub(crate) use set_given;
-
 /// Serializes a library report, with the same keys that the CLI prints with `--json`.
 pub(crate) fn to_json(value: impl Serialize) -> String {
     serde_json::to_string(&value).expect("the library's reports are plain data")

@@ -55,50 +55,36 @@ use crate::inspect::{HolderInfo, this_process};
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct LockOptions {
-    // The CLI and the language bindings set these fields directly. `None` selects the default.
+    // `None` selects the default.
     /// How long the lease lasts without a renewal.
-    #[doc(hidden)]
-    pub ttl: Option<Duration>,
+    pub(crate) ttl: Option<Duration>,
     /// The interval between automatic renewals.
-    #[doc(hidden)]
-    pub renew_every: Option<Duration>,
+    pub(crate) renew_every: Option<Duration>,
     /// Whether the library renews the lease in the background.
-    #[doc(hidden)]
-    pub auto_renew: bool,
+    pub(crate) auto_renew: bool,
     /// How long after the acquisition the lease is lost, regardless of renewals.
-    #[doc(hidden)]
-    pub max_hold: Option<Duration>,
+    pub(crate) max_hold: Option<Duration>,
     /// A label that identifies the holder to people who read the record.
-    #[doc(hidden)]
-    pub owner: Option<String>,
+    pub(crate) owner: Option<String>,
     /// Free text for people who read the record.
-    #[doc(hidden)]
-    pub note: Option<String>,
+    pub(crate) note: Option<String>,
     /// The payload that the acquisition writes into the record.
-    #[doc(hidden)]
-    pub payload: Option<Payload>,
+    pub(crate) payload: Option<Payload>,
     /// Whether a waiter joins the queue as soon as another process blocks it.
-    #[doc(hidden)]
-    pub fair: bool,
+    pub(crate) fair: bool,
     /// Whether a waiter may join the queue at all. If not, it only polls.
-    #[doc(hidden)]
-    pub queue: bool,
+    pub(crate) queue: bool,
     /// Whether to use the store's clock to determine that another holder's lease has expired.
-    #[doc(hidden)]
-    pub store_clock: bool,
+    pub(crate) store_clock: bool,
     /// Whether the lease may be handed off to a waiter in this process without a request.
-    #[doc(hidden)]
-    pub local_handoff: bool,
+    pub(crate) local_handoff: bool,
     /// Whether to let other waiters go first after this owner's hold failed or reached `max_hold`.
     /// Only for an election's candidates.
-    #[doc(hidden)]
-    pub yields_after_failure: bool,
+    pub(crate) yields_after_failure: bool,
     /// Whether the record is one of the library's own, and so has no events.
-    #[doc(hidden)]
-    pub is_internal: bool,
+    pub(crate) is_internal: bool,
     /// How often to poll while the lock is busy.
-    #[doc(hidden)]
-    pub polling: PollPolicy,
+    pub(crate) polling: PollPolicy,
     /// The callback that a waiter uses to check whether a holder has died.
     pub(crate) dead_if: Option<DeadIf>,
 }

@@ -237,6 +237,19 @@ macro_rules! option_methods {
     };
 }
 
+/// Calls each of the given setters on `$builder`, skipping those whose value is `None`.
+///
+/// For the CLI and the language bindings, where an absent option keeps the library's default.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! set_given {
+    ($builder:ident: $($setter:ident($value:expr)),+) => {$(
+        if let Some(value) = $value {
+            $builder = $builder.$setter(value);
+        }
+    )+};
+}
+
 pub(crate) use {common_setters, further_setters, option_methods, setters};
 
 impl LockOptions {

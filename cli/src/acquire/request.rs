@@ -15,7 +15,7 @@ use leaselock::each::Each;
 use leaselock::inspect::{Completed, HolderInfo, LockInfo, LockState, Mode};
 use leaselock::once::{Once, Start};
 use leaselock::quorum::{Quorum, QuorumLock};
-use leaselock::{ErrorKind, Lock, LockOptions, MultiLock, Store};
+use leaselock::{ErrorKind, Lock, LockOptions, MultiLock, Store, set_given};
 
 #[cfg(unix)]
 use crate::acquire::dead_if;
@@ -130,7 +130,7 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
 /// Returns the options that describe us as a holder, plus the `--dead-if` check for other holders.
 pub(crate) fn owner_options(args: &OwnerArgs) -> LockOptions {
     let mut options = LockOptions::new().owner(args.label());
-    options.note = args.note.clone();
+    set_given!(options: note(&args.note));
     #[cfg(unix)]
     if let Some(command) = &args.dead_if {
         options = options.dead_if(dead_if::callback(command));
@@ -141,12 +141,11 @@ pub(crate) fn owner_options(args: &OwnerArgs) -> LockOptions {
 /// Returns the library options that are common to all primitives.
 fn lock_options(args: &RunArgs) -> LockOptions {
     let mut options = owner_options(&args.owner).ttl(args.ttl);
-    if options.note.is_none() {
-        options.note = program_name(args);
+    if args.owner.note.is_none() {
+        set_given!(options: note(program_name(args)));
     }
-    options.max_hold = args.max_hold;
-    options.fair = args.fair;
-    options
+    set_given!(options: max_hold(args.max_hold));
+    if args.fair { options.fair() } else { options }
 }
 
 /// Builds the `Each` for the `each` subcommand. Its items get the same options as a `--once` key.
@@ -154,15 +153,9 @@ pub(crate) fn each(args: &RunArgs, prefix: &str, store: &Store) -> Each {
     let mut each =
         store.each(prefix).options(lock_options(args)).record_timeout(args.stop.max_pause);
     each = each.trust_key(args.key.trust_key);
-    if let Some(time) = args.key.retention {
-        each = each.retention(time);
-    }
-    if let Some(attempts) = args.key.max_attempts {
-        each = each.max_attempts(attempts);
-    }
-    if let Some(time) = args.key.retry_after {
-        each = each.retry_after(time);
-    }
+    set_given!(each: retention(args.key.retention));
+    set_given!(each: max_attempts(args.key.max_attempts));
+    set_given!(each: retry_after(args.key.retry_after));
     each
 }
 
@@ -202,15 +195,9 @@ impl AcquireRequest {
             };
             let once = once.options(options);
             let mut once = once.trust_key(args.key.trust_key).record_timeout(args.stop.max_pause);
-            if let Some(time) = args.key.retention {
-                once = once.retention(time);
-            }
-            if let Some(request) = &args.key.fingerprint {
-                once = once.fingerprint(request);
-            }
-            if let Some(limit) = args.key.max_attempts {
-                once = once.max_attempts(limit);
-            }
+            set_given!(once: retention(args.key.retention));
+            set_given!(once: fingerprint(&args.key.fingerprint));
+            set_given!(once: max_attempts(args.key.max_attempts));
             return Ok(Self::Once(once.retry_after(args.key.retry_after.unwrap_or_default())));
         }
 

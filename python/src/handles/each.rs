@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leaselock::Store;
 use leaselock::each::{Batch, Each, Report};
+use leaselock::{Store, set_given};
 use pyo3::prelude::*;
 use tokio::sync::{Mutex, watch};
 
@@ -15,7 +15,7 @@ use crate::forks::ForkLocal;
 use crate::handles::options::OptionsHandle;
 use crate::handles::run::RunHandle;
 use crate::handles::store::StoreHandle;
-use crate::values::{set_given, to_json};
+use crate::values::to_json;
 
 #[pyclass(frozen)]
 pub(crate) struct EachHandle {

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use leaselock::Store;
 use leaselock::once::{Once, Start};
 use leaselock::schedule::Schedule;
+use leaselock::{Store, set_given};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use serde_json::value::RawValue;
@@ -16,7 +16,7 @@ use crate::forks::ForkLocal;
 use crate::handles::options::{OperatorRequest, OptionsHandle};
 use crate::handles::run::RunHandle;
 use crate::handles::store::StoreHandle;
-use crate::values::{Seconds, set_given, to_json};
+use crate::values::{Seconds, to_json};
 
 #[pyclass(frozen)]
 pub(crate) struct OnceHandle {

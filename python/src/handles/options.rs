@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use leaselock::once::Forget;
-use leaselock::{Break, FencingToken, LockOptions, PollPolicy};
+use leaselock::{Break, FencingToken, LockOptions, PollPolicy, set_given};
 use pyo3::prelude::*;
 
 use crate::calls::events::Listener;
-use crate::values::{JsonPayload, Seconds, set_given, to_json};
+use crate::values::{JsonPayload, Seconds, to_json};
 
 /// Python sets the options as attributes, using their public Python names.
 #[pyclass(set_all)]
@@ -52,19 +52,18 @@ impl OptionsHandle {
     /// whether a holder is dead.
     pub(super) fn for_library(&self, dead_if: Option<u64>) -> LockOptions {
         let mut options = LockOptions::new();
-        options.ttl = self.ttl.map(Duration::from);
-        options.renew_every = self.renew_every.map(Duration::from);
-        options.auto_renew = self.auto_renew.unwrap_or(options.auto_renew);
-        options.max_hold = self.max_hold.map(Duration::from);
-        options.owner = self.owner.clone();
-        options.note = self.note.clone();
-        options.payload = self.payload.clone().map(|JsonPayload(payload)| payload);
-        options.fair = self.fair.unwrap_or(options.fair);
-        options.store_clock = self.store_clock.unwrap_or(options.store_clock);
-        options.local_handoff = self.local_handoff.unwrap_or(options.local_handoff);
+        set_given!(options: ttl(self.ttl.map(Duration::from)));
+        set_given!(options: renew_every(self.renew_every.map(Duration::from)));
+        set_given!(options: max_hold(self.max_hold.map(Duration::from)));
+        set_given!(options: owner(&self.owner), note(&self.note), auto_renew(self.auto_renew));
+        set_given!(options: payload(self.payload.clone().map(|JsonPayload(payload)| payload)));
+        set_given!(options: store_clock(self.store_clock), local_handoff(self.local_handoff));
+        if self.fair == Some(true) {
+            options = options.fair();
+        }
         if let Some((shortest, longest)) = self.polling {
-            options.polling =
-                PollPolicy::new().min_interval(shortest.into()).max_interval(longest.into());
+            let policy = PollPolicy::new().min_interval(shortest.into());
+            options = options.polling(policy.max_interval(longest.into()));
         }
 
         let Some(number) = dead_if else { return options };

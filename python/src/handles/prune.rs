@@ -1,13 +1,14 @@
 //! `Store.prune` and its progress counts.
 
 use leaselock::prune::{PruneOptions, PruneProgress};
+use leaselock::set_given;
 use pyo3::prelude::*;
 
 use crate::calls::call::Call;
 use crate::failure::Outcome;
 use crate::forks::ForkLocal;
 use crate::handles::store::StoreHandle;
-use crate::values::{Seconds, set_given, to_json};
+use crate::values::{Seconds, to_json};
 
 #[pyclass(frozen)]
 pub(crate) struct ProgressHandle {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::{join_all, ready};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use leaselock::inspect::Kind;
-use leaselock::{Error, ErrorKind, Listing, Store};
+use leaselock::{Error, ErrorKind, Listing, Store, set_given};
 use pyo3::prelude::*;
 
 use crate::calls::call::Call;
@@ -17,7 +17,7 @@ use crate::forks::ForkLocal;
 use crate::handles::credentials;
 use crate::handles::items::ItemsHandle;
 use crate::handles::objects::ObjectsHandle;
-use crate::values::{Pairs, Seconds, set_given};
+use crate::values::{Pairs, Seconds};
 
 #[pyclass(frozen)]
 pub(crate) struct StoreHandle {

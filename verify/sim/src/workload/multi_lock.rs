@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use leaselock::{
     LeasePhase, LockOptions, LossReason, MultiLock, MultiLockGuard, ReleaseOutcome, Result,
+    set_given,
 };
 
 use super::User;
@@ -77,7 +78,7 @@ impl User {
             world.checker.calls_begin(now, process, incarnation, user, how)
         });
         let mut options = LockOptions::new().ttl(self.ttl()).owner(format!("c{call}"));
-        options.max_hold = longest;
+        set_given!(options: max_hold(longest));
         let all = self.both().options(options);
         let (limit, clock) = (self.draw_timeout(), self.clock.clone());
         let attempt: Option<Result<MultiLockGuard>> = match mode {
