@@ -46,7 +46,7 @@ mod _leaselock {
         failure::Failure,
         forks::{after_fork_in_child, process_number},
         handles::{
-            each::{BatchHandle, EachHandle},
+            each::{BatchHandle, EachHandle, check_list_size},
             fence::{ClaimedHandle, FenceHandle},
             guard::{GuardHandle, drop_warning},
             items::ItemsHandle,
@@ -71,8 +71,6 @@ mod _leaselock {
         imports::ensure_one_interpreter()?;
         with_statement::add_methods(module)?;
         module.add("first_import", imports::first_import(module.py()))?;
-        module.add("MAX_LIST_BYTES", leaselock::each::Items::MAX_TOTAL_BYTES)?;
-        module.add("MAX_LIST_ITEMS", leaselock::each::Items::MAX_COUNT)?;
         module.add("MAX_OWNER_BYTES", leaselock::inspect::Owner::MAX_LABEL)?;
         module.add("MAX_TOKEN", leaselock::FencingToken::MAX.get())?;
         module.add("__version__", env!("CARGO_PKG_VERSION"))

@@ -4,18 +4,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leaselock::each::{Batch, Each, Report};
+use leaselock::each::{Batch, Each, Items, Report};
 use leaselock::{Store, set_given};
 use pyo3::prelude::*;
 use tokio::sync::{Mutex, watch};
 
 use crate::calls::call::{Call, Output};
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::forks::ForkLocal;
 use crate::handles::options::OptionsHandle;
 use crate::handles::run::RunHandle;
 use crate::handles::store::StoreHandle;
 use crate::values::to_json;
+
+/// Returns a failure if a list may not have `count` items with a total of `bytes`.
+#[pyfunction]
+pub(crate) fn check_list_size(count: usize, bytes: usize) -> Option<Failure> {
+    Items::check_size(count, bytes).err().map(Failure::from)
+}
 
 #[pyclass(frozen)]
 pub(crate) struct EachHandle {
