@@ -189,6 +189,7 @@ pub use blocking::block_on;
 pub use builder::{StoreBuilder, open};
 pub use driver::client::ShutdownReport;
 pub use history::internal::is_internal_name;
+pub use lease::events::{LockEvent, format_event};
 pub use lease::guard::LockGuard;
 pub use lease::holding::{HeldLock, Holding};
 pub use lease::options::LockOptions;

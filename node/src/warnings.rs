@@ -6,13 +6,11 @@
 
 use std::cell::OnceCell;
 use std::collections::HashMap;
-use std::fmt::Debug;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, ThreadId};
 
+use leaselock::{LockEvent, format_event};
 use napi_derive::napi;
-use serde_json::{Map, Value};
-use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::DefaultGuard;
@@ -30,9 +28,6 @@ const CODES: [(&str, &str); 6] = [
     ("leaselock::unrecorded", "LEASELOCK_UNRECORDED"),
     ("leaselock::proxy", "LEASELOCK_PROXY"),
 ];
-
-/// The start of the targets of a lock's four events. The event's name follows.
-const LOCK_EVENTS: &str = "leaselock::events::";
 
 thread_local! {
     /// Keeps this JavaScript thread's own subscriber installed, once it wants lock events.
@@ -141,31 +136,10 @@ fn code_of(metadata: &Metadata<'_>) -> Option<&'static str> {
 
 /// Converts one of a lock's four events to JSON. Returns `None` for any other event.
 fn lock_event_json(event: &Event<'_>) -> Option<String> {
-    let name = event.metadata().target().strip_prefix(LOCK_EVENTS)?;
-    let mut fields = Fields::default();
-    event.record(&mut fields);
-    fields.values.remove("message");
-    fields.values.insert("event".to_owned(), name.into());
-    Some(Value::Object(fields.values).to_string())
-}
-
-#[derive(Default)]
-struct Fields {
-    values: Map<String, Value>,
-}
-
-impl Visit for Fields {
-    fn record_bool(&mut self, field: &Field, value: bool) {
-        self.values.insert(field.name().to_owned(), value.into());
-    }
-
-    fn record_u64(&mut self, field: &Field, value: u64) {
-        self.values.insert(field.name().to_owned(), value.into());
-    }
-
-    fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        self.values.insert(field.name().to_owned(), format!("{value:?}").into());
-    }
+    let LockEvent { name, mut fields } = LockEvent::parse(event)?;
+    fields.retain(|_, value| !value.is_null());
+    fields.insert("event", name.into());
+    Some(serde_json::json!(fields).to_string())
 }
 
 struct Collector {
@@ -175,7 +149,7 @@ struct Collector {
 
 impl Subscriber for Collector {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        if metadata.target().starts_with(LOCK_EVENTS) {
+        if metadata.target().starts_with(LockEvent::TARGET_PREFIX) {
             return self.events_for.is_some();
         }
         metadata.is_event() && *metadata.level() <= Level::WARN && code_of(metadata).is_some()
@@ -194,13 +168,7 @@ impl Subscriber for Collector {
         }
 
         let Some(code) = code_of(event.metadata()) else { return };
-        let mut message = String::new();
-        event.record(&mut |field: &Field, value: &dyn Debug| match field.name() {
-            "message" => message.insert_str(0, &format!("{value:?}")),
-            name => message.push_str(&format!(" {name}={value:?}")),
-        });
-        let warning =
-            Warning { message: leaselock::text::printable(&message), code: code.to_owned() };
+        let warning = Warning { message: format_event(event), code: code.to_owned() };
 
         let mut inboxes = inboxes();
         if let Some(own) = inboxes.get_mut(&thread::current().id()) {

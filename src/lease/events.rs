@@ -1,7 +1,7 @@
 //! The four events of a lock: *waiting*, *acquired*, *released* and *lost*.
 //!
 //! Each is a `tracing` event with a target of its own. The Python and Node.js packages subscribe to
-//! these targets, and pass the fields on.
+//! these targets, and pass on the fields of each [`LockEvent`].
 //!
 //! The events describe what a caller experiences, not what happens to records. A primitive begins a
 //! [`Call`], and reports `acquired` when it's about to return a guard. A ticket, a quorum's member
@@ -13,6 +13,8 @@
 //! **Invariant.** Only `acquired` is emitted directly, in the caller's future. The others can arise
 //! on the library's thread or under a mutex, so they go through the [`log_queue`].
 
+use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,10 +22,12 @@ use std::time::Duration;
 use proto::lease::LossReason;
 use proto::types::error::Error;
 use proto::types::holder::Owner;
+use proto::types::text::printable;
 use proto::types::token::FencingToken;
-use tracing::field::display;
+use serde_json::Value;
+use tracing::field::{Field, Visit, display};
 use tracing::level_filters::LevelFilter;
-use tracing::{Dispatch, Level, Span, dispatcher, event_enabled, info, warn};
+use tracing::{Dispatch, Event, Level, Span, dispatcher, event_enabled, info, warn};
 
 use leaselock_io::runtime::clock::{Clock, ClockReading};
 use leaselock_io::runtime::log_queue;
@@ -184,4 +188,54 @@ impl Drop for Hold {
 
 fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// One of the four events, as a subscriber receives it.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct LockEvent {
+    /// The end of the event's target, such as `acquired`.
+    pub name: &'static str,
+    /// Every field except the message. A field without a value is null.
+    pub fields: BTreeMap<&'static str, Value>,
+}
+
+impl LockEvent {
+    /// The start of the four targets.
+    pub const TARGET_PREFIX: &str = "leaselock::events::";
+
+    /// Reads `event`. Returns `None` if it isn't one of the four.
+    pub fn parse(event: &Event<'_>) -> Option<Self> {
+        let name = event.metadata().target().strip_prefix(Self::TARGET_PREFIX)?;
+        let fields = event.fields().map(|field| (field.name(), Value::Null)).collect();
+        let mut parsed = Self { name, fields };
+        event.record(&mut parsed);
+        parsed.fields.remove("message");
+        Some(parsed)
+    }
+}
+
+impl Visit for LockEvent {
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.fields.insert(field.name(), value.into());
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.fields.insert(field.name(), value.into());
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
+        self.fields.insert(field.name(), format!("{value:?}").into());
+    }
+}
+
+/// Formats any event as one printable line: its message, then its other fields as ` name=value`.
+#[doc(hidden)]
+pub fn format_event(event: &Event<'_>) -> String {
+    let mut text = String::new();
+    event.record(&mut |field: &Field, value: &dyn Debug| match field.name() {
+        "message" => text.insert_str(0, &format!("{value:?}")),
+        name => text.push_str(&format!(" {name}={value:?}")),
+    });
+    printable(&text)
 }

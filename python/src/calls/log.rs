@@ -4,18 +4,14 @@
 //! emitting thread therefore only formats the message and queues it.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use leaselock::{LockEvent, format_event};
 use pyo3::prelude::*;
-use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::calls::queue::Queue;
-
-/// The start of the targets of a lock's four events. The event's name follows.
-const LOCK_EVENTS: &str = "leaselock::events::";
 
 pub(super) static LOG: Queue<Line> = Queue::new();
 
@@ -76,45 +72,21 @@ impl Subscriber for PythonSubscriber {
     fn exit(&self, _: &Id) {}
 }
 
-/// Formats the event's message, followed by its other fields as ` name=value`.
-fn format_event(event: &Event<'_>) -> String {
-    let mut text = String::new();
-    event.record(&mut |field: &Field, value: &dyn Debug| match field.name() {
-        "message" => text.insert_str(0, &format!("{value:?}")),
-        name => text.push_str(&format!(" {name}={value:?}")),
-    });
-    leaselock::text::printable(&text)
-}
-
 /// Returns the fields of one of a lock's four events, and its name as `lock_event`. Other events
 /// get no attributes, because their fields could have names that `LogRecord` reserves.
 fn attributes_of(event: &Event<'_>) -> BTreeMap<&'static str, Option<Value>> {
-    let Some(name) = event.metadata().target().strip_prefix(LOCK_EVENTS) else {
+    let Some(LockEvent { name, mut fields }) = LockEvent::parse(event) else {
         return BTreeMap::new();
     };
-    // A field without a value isn't visited, and becomes `None`.
-    let mut fields = Fields { values: event.fields().map(|field| (field.name(), None)).collect() };
-    event.record(&mut fields);
-    fields.values.remove("message");
-    fields.values.insert("lock_event", Some(Value::Text(name.to_owned())));
-    fields.values
+    fields.insert("lock_event", name.into());
+    fields.into_iter().map(|(field, value)| (field, to_python(value))).collect()
 }
 
-struct Fields {
-    values: BTreeMap<&'static str, Option<Value>>,
-}
-
-impl Visit for Fields {
-    fn record_bool(&mut self, field: &Field, value: bool) {
-        self.values.insert(field.name(), Some(Value::Flag(value)));
-    }
-
-    fn record_u64(&mut self, field: &Field, value: u64) {
-        self.values.insert(field.name(), Some(Value::Number(value)));
-    }
-
-    fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        self.values.insert(field.name(), Some(Value::Text(format!("{value:?}"))));
+fn to_python(value: serde_json::Value) -> Option<Value> {
+    match value {
+        serde_json::Value::Bool(flag) => Some(Value::Flag(flag)),
+        serde_json::Value::String(text) => Some(Value::Text(text)),
+        number_or_null => number_or_null.as_u64().map(Value::Number),
     }
 }
 
