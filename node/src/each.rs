@@ -20,6 +20,12 @@ pub fn check_list_size(count: u32, bytes: u32) -> napi::Result<()> {
     leaselock::each::Items::check_size(count as usize, bytes as usize).map_err(errors::from_library)
 }
 
+/// Shortens a long item for a message.
+#[napi(catch_unwind)]
+pub fn shorten(item: String) -> String {
+    leaselock::each::shorten(&item)
+}
+
 /// The options that `each` takes in addition to those of `once`.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -203,7 +203,7 @@ export class Each {
     const { failures, total } = report;
     const lines = [`${failures.length} of ${total} items of ${JSON.stringify(this.prefix)} have failed:`];
     for (const { item, reason, attempts } of failures.slice(0, NAMED_FAILURES)) {
-      lines.push(`  ${JSON.stringify(shorten(String(item)))}: ${reason} (attempts: ${attempts})`);
+      lines.push(`  ${JSON.stringify(native.shorten(String(item)))}: ${reason} (attempts: ${attempts})`);
     }
     if (failures.length > NAMED_FAILURES) {
       lines.push(`  and ${failures.length - NAMED_FAILURES} more, listed in the error's report property`);
@@ -214,12 +214,6 @@ export class Each {
     const error = new ItemsFailedError(lines.map((line) => native.printable(line)).join("\n"));
     return withoutPrinting("report", Object.assign(error, { report }, thrown && { cause: thrown.error }));
   }
-}
-
-/** Shortens an item for messages. Like the Rust core, truncates it to 80 characters if it's longer than 150. */
-function shorten(item: string): string {
-  const characters = [...item];
-  return characters.length <= 150 ? item : `${characters.slice(0, 80).join("")}…`;
 }
 
 /**

@@ -148,6 +148,7 @@ interface Addon {
   Once: new (store: NativeStore, key: string, options: string) => NativeOnce;
   recordResult(guard: NativeGuard, result: string): NativeCall<void>;
   recordWithoutResult(guard: NativeGuard, reason: string): NativeCall<never>;
+  shorten(item: string): string;
   checkListSize(count: number, bytes: number): void;
   mergeReports(reports: string[]): string;
   Each: new (store: NativeStore, prefix: string, options: string) => NativeEach;

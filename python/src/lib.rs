@@ -46,7 +46,7 @@ mod _leaselock {
         failure::Failure,
         forks::{after_fork_in_child, process_number},
         handles::{
-            each::{BatchHandle, EachHandle, check_list_size},
+            each::{BatchHandle, EachHandle, check_list_size, shorten},
             fence::{ClaimedHandle, FenceHandle},
             guard::{GuardHandle, drop_warning},
             items::ItemsHandle,

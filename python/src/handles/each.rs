@@ -23,6 +23,12 @@ pub(crate) fn check_list_size(count: usize, bytes: usize) -> Option<Failure> {
     Items::check_size(count, bytes).err().map(Failure::from)
 }
 
+/// Shortens a long item for a message.
+#[pyfunction]
+pub(crate) fn shorten(item: &str) -> String {
+    leaselock::each::shorten(item)
+}
+
 #[pyclass(frozen)]
 pub(crate) struct EachHandle {
     parts: ForkLocal<(Store, Each)>,
