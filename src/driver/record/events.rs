@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use futures::future::FutureExt;
 use proto::lease::{LossReason, ReleaseOutcome};
 use proto::machine::{Event, Grant, OpId, Reply};
 use proto::record::Kind;
@@ -16,7 +15,6 @@ use crate::driver::attachments::{Caller, ReleaseReply};
 use crate::driver::outcome::AcquireOutcome;
 use crate::driver::panics::{catch_panic, retry_on_panic};
 use crate::driver::telemetry;
-use crate::driver::timer::Timed;
 use crate::driver::update::Updated;
 use crate::lease::events::End;
 use crate::lease::guard::LockGuard;

@@ -6,7 +6,7 @@ use proto::storage::StoreTimeBounds;
 use proto::types::error::Result;
 
 use leaselock_io::backend::Backend;
-use leaselock_io::runtime::clock::{Clock, WallTime};
+use leaselock_io::runtime::clock::WallTime;
 use leaselock_io::time::store_clock::{self, StoreClock};
 use leaselock_io::transport::Transport;
 

@@ -4,6 +4,10 @@
 //! roots are stored in files. The HTTP client could load those itself, but it would locate them
 //! through the process's environment variables instead of the store's, and would always read all of
 //! them.
+//!
+//! `rustls_native_certs::load_certs_from_paths` is no substitute. It skips a user's file that has a
+//! byte order mark or is in UTF-16. And reading the directories as well as the bundle makes a cold
+//! start about a fifth slower on a host that sets both `SSL_CERT_FILE` and `SSL_CERT_DIR`.
 
 use std::path::PathBuf;
 
