@@ -129,7 +129,7 @@ fn sign_for_azurite(request: &mut Request) -> Result<(), Box<dyn std::error::Err
 mod tests {
     use super::*;
     use crate::bucket::Cloud;
-    use crate::proxy::parse_request;
+    use crate::proxy::http::parse_request;
 
     fn get(target: &str, headers: &str) -> Request {
         parse_request(format!("GET {target} HTTP/1.1\r\n{headers}\r\n").as_bytes()).unwrap()

@@ -29,7 +29,7 @@ use std::time::{Duration, SystemTime};
 
 use leaselock::clock::{Clock, SystemClock};
 use percent_encoding::percent_decode_str;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 
