@@ -1,12 +1,17 @@
 //! Opens a [`Store`], from a URL or from the user's own client.
 
 use std::ffi::OsString;
-use std::fmt;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
+use std::{fmt, thread};
 
 use futures::future::{BoxFuture, FutureExt};
+#[cfg(feature = "__http")]
+use leaselock_io::config::credentials::{Callback, CallbackError, Credentials, RefreshReason};
+use leaselock_io::config::redact;
+use leaselock_io::runtime::clock::{Clock, timeout};
+use leaselock_io::runtime::tasks::{TaskRuntime, Tasks};
+use leaselock_io::runtime::variables::Variables;
 use object_store::ObjectStore;
 use proto::types::error::{Error, ErrorKind, Result};
 #[cfg(feature = "__internals")]
@@ -16,13 +21,6 @@ use tokio::sync::oneshot;
 use crate::driver::client::Client;
 use crate::storage::RecordStore;
 use crate::storage::open::{self, OpenOptions};
-#[cfg(feature = "__http")]
-use leaselock_io::config::credentials::{Callback, CallbackError, Credentials, RefreshReason};
-use leaselock_io::config::redact;
-use leaselock_io::runtime::clock::{Clock, timeout};
-use leaselock_io::runtime::tasks::{TaskRuntime, Tasks};
-use leaselock_io::runtime::variables::Variables;
-
 use crate::store::Store;
 
 /// The timeout for the file system calls that opening a store makes.
@@ -86,14 +84,14 @@ impl StoreLocation {
 }
 
 impl Store {
-    /// Returns a builder for the store at `url`. See [`open`] for the URL formats.
+    /// Returns a builder for the store at `url`. See [`open`](fn@open) for the URL formats.
     pub fn builder(url: impl AsRef<str>) -> StoreBuilder {
         StoreBuilder::new(StoreLocation::Url(url.as_ref().to_owned()))
     }
 
     /// Returns a builder for a store that uses your own [`ObjectStore`] client.
     ///
-    /// [Opening a store by URL](open) is cheaper. With your own client, each process runs a
+    /// [Opening a store by URL](fn@open) is cheaper. With your own client, each process runs a
     /// [store check](StoreBuilder::check_preconditions) of about 15 requests. On a new prefix, and
     /// again once a month, the check takes 700 requests. Every process pays that cost if it starts
     /// before one of them has passed the check.

@@ -14,14 +14,13 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
+use leaselock_io::backend::BoxError;
 use object_store::path::Path;
 use object_store::{
     Attribute, CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult,
     MultipartUpload, ObjectMeta, ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload,
     PutResult, Result,
 };
-
-use leaselock_io::backend::BoxError;
 
 /// An object read from a [`ConditionalStore`].
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,6 +7,7 @@
 use std::sync::OnceLock;
 use std::time::SystemTime;
 
+use leaselock_io::platform;
 pub use proto::inspect::{Completed, HolderInfo, LockInfo, LockState, PeriodInfo, WaiterInfo};
 use proto::record::rfc3339_or_null;
 pub use proto::record::{EndReason, Kind, Mode, PastHolder};
@@ -14,7 +15,6 @@ pub use proto::types::holder::Owner;
 use serde::Serialize;
 
 use crate::storage::ListedRecord;
-use leaselock_io::platform;
 
 /// An item in a [listing of names](crate::Listing::names), obtained without reading the record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -5,6 +5,10 @@
 
 use std::sync::Arc;
 
+pub use leaselock_io::backend::delete::ConditionalDelete;
+#[cfg(feature = "__http")]
+pub use leaselock_io::cloud::http::connector::date_of;
+use leaselock_io::runtime::variables::Variables;
 use object_store::ObjectStore;
 use object_store::path::Path;
 use proto::types::error::Result;
@@ -13,10 +17,6 @@ use proto::types::error::Result;
 pub use crate::storage::internals::response_watch::ResponseWatch;
 pub use crate::storage::internals::simulated_connector::SimulatedConnector;
 use crate::storage::open;
-pub use leaselock_io::backend::delete::ConditionalDelete;
-#[cfg(feature = "__http")]
-pub use leaselock_io::cloud::http::connector::date_of;
-use leaselock_io::runtime::variables::Variables;
 
 /// Returns the client that the library would build from `url` and this process's environment, along
 /// with the URL's prefix.

@@ -13,10 +13,6 @@ use std::fmt;
 use std::pin::pin;
 use std::time::Duration;
 
-use crate::inspect::LockInfo;
-use crate::lock::Lock;
-use crate::once::Run;
-use crate::store::Store;
 use futures::future::{BoxFuture, Either, select};
 use proto::lease::ReleaseOutcome;
 use proto::record::Payload;
@@ -25,7 +21,11 @@ use proto::types::text::is_control;
 use proto::types::token::FencingToken;
 use serde::{Deserialize, Serialize};
 
+use crate::inspect::LockInfo;
+use crate::lock::Lock;
 use crate::lock::readable::inspect_readable;
+use crate::once::Run;
+use crate::store::Store;
 
 /// Appended to a job's name to form the name of its output record.
 pub(crate) const SUFFIX: &str = "/=output";

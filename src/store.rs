@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures::future::{BoxFuture, FutureExt};
+use leaselock_io::runtime::clock::Clock;
 use object_store::ObjectStore;
 use object_store::path::Path;
 use proto::record::Kind;
@@ -21,8 +22,6 @@ use proto::types::holder::HolderId;
 use crate::admin::listing::Listing;
 use crate::admin::prune::{self, PruneOptions, PruneReport};
 use crate::admin::waiters;
-#[cfg(doc)]
-use crate::builder::StoreBuilder;
 use crate::driver::client::{Client, ShutdownReport};
 use crate::fencing::Objects;
 use crate::inspect::LockInfo;
@@ -31,11 +30,9 @@ use crate::lock::lock_all::MultiLock;
 use crate::lock::rwlock::RwLock;
 use crate::lock::semaphore::Semaphore;
 use crate::once::{Once, UnrecordedSuccesses};
-use crate::storage::Purpose;
 use crate::storage::check::diagnosis::Diagnosis;
-use crate::storage::key;
 use crate::storage::open::{self};
-use leaselock_io::runtime::clock::Clock;
+use crate::storage::{Purpose, key};
 
 /// A store for locks: a prefix in a bucket, or a directory. Cheap to clone.
 #[derive(Clone)]
@@ -91,7 +88,7 @@ impl Store {
     /// than the locks. Paths are relative to the client's root.
     ///
     /// Keep and reuse the handle, because each one checks the client before its first write, as
-    /// described at [`StoreBuilder::check_preconditions`]. It does so even if that option is off
+    /// described at [`check_preconditions`](crate::StoreBuilder::check_preconditions). It does so even if that option is off
     /// for this store.
     ///
     /// The check takes about 20 requests, on objects in `.leaselock/` at the client's root. The
@@ -190,7 +187,7 @@ impl Store {
     }
 
     /// Returns the store's URL, followed by the builder's percent-encoded
-    /// [`prefix`](StoreBuilder::prefix).
+    /// [`prefix`](crate::StoreBuilder::prefix).
     ///
     /// It contains no options or credentials, so it is safe to print.
     pub fn url(&self) -> &str {
@@ -210,7 +207,7 @@ impl Store {
     /// work with these credentials, and what to change if not. To find out, the diagnosis tries to
     /// update and delete a nonexistent record, so your audit log may show denied requests.
     ///
-    /// A pass is saved in the check cache (see [`StoreBuilder::check_preconditions`]), and a
+    /// A pass is saved in the check cache (see [`check_preconditions`](crate::StoreBuilder::check_preconditions)), and a
     /// failure removes any earlier pass. If this or an earlier check has seen two writers win the
     /// same race, the diagnosis fails, and the library refuses the store until
     /// [`diagnose_after_repair`](Self::diagnose_after_repair) passes.
@@ -238,7 +235,7 @@ impl Store {
     ///
     /// # Errors
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): this handle has the store check
-    ///   [turned off](StoreBuilder::check_preconditions), so it can't lift the refusal.
+    ///   [turned off](crate::StoreBuilder::check_preconditions), so it can't lift the refusal.
     /// - [`ShutDown`](crate::ErrorKind::ShutDown): the store handle was shut down.
     ///
     /// # Cancel safety
@@ -522,7 +519,7 @@ impl Store {
     /// from a temporary file. If the store doesn't report a time, this host's is used.
     ///
     /// # Errors
-    /// Returns [`Internal`](ErrorKind::Internal) if the store's [runtime](StoreBuilder::runtime)
+    /// Returns [`Internal`](ErrorKind::Internal) if the store's [runtime](crate::StoreBuilder::runtime)
     /// has ended.
     ///
     /// # Cancel safety
@@ -551,7 +548,7 @@ impl Store {
 
     /// Returns the host clocks that this handle uses to time its leases.
     ///
-    /// These are the system's clocks, unless they were [replaced](StoreBuilder::clock). Read the
+    /// These are the system's clocks, unless they were [replaced](crate::StoreBuilder::clock). Read the
     /// time from here so that your code follows a test's clock, such as that of a
     /// [fake store](crate::testing).
     pub fn clock(&self) -> &dyn Clock {
@@ -585,7 +582,7 @@ impl Store {
         self.client.store.identity.map(|identity| identity.address)
     }
 
-    /// Whether writes are waiting for the [store check](StoreBuilder::check_preconditions). Sends
+    /// Whether writes are waiting for the [store check](crate::StoreBuilder::check_preconditions). Sends
     /// no request.
     pub fn is_being_checked(&self) -> bool {
         self.client.store.check().is_being_checked()

@@ -5,6 +5,7 @@
 //! reply, so it can be dropped at any time without abandoning a write. Dropping the handle tells
 //! the machine to undo anything that the acquisition wrote (hazards H2, H16).
 
+use leaselock_io::runtime::tasks::Spawn;
 use proto::machine::{AcquireRequest, OpId};
 use proto::record::HolderEntry;
 use proto::types::error::{Result, ended_early};
@@ -12,7 +13,6 @@ use tokio::sync::oneshot;
 
 use crate::driver::outcome::AcquireOutcome;
 use crate::driver::record::RecordHandle;
-use leaselock_io::runtime::tasks::Spawn;
 
 /// A pending acquisition. Dropping it before the reply cancels the acquisition.
 pub(crate) struct AcquireHandle {

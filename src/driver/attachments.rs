@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leaselock_io::runtime::clock::BootTime;
 use proto::lease::ReleaseOutcome;
 use proto::machine::{OpId, RecordMachine};
 use proto::types::error::Result;
@@ -18,7 +19,6 @@ use crate::driver::services::ShutdownToken;
 use crate::driver::ticket_leases::TicketHandle;
 use crate::driver::update::{Decide, Updated};
 use crate::lease::state::LeaseState;
-use leaselock_io::runtime::clock::BootTime;
 
 /// The reply channel for a release. `None` if there's no caller, as when the guard was dropped.
 pub(super) type ReleaseReply = Option<oneshot::Sender<Result<ReleaseOutcome>>>;

@@ -9,12 +9,11 @@
 
 use std::time::Duration;
 
+use leaselock_io::runtime::clock::WallTime;
 use proto::lease::LeaseConfig;
 use proto::protocol::expiry::takeover_delay;
 use proto::record::{EndReason, Record};
 use proto::types::holder::Owner;
-
-use leaselock_io::runtime::clock::WallTime;
 
 /// Returns how long the candidate with `config` must wait before it contends for `record`.
 pub(super) fn pause_before_campaign(

@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::BoxStream;
+use leaselock_io::runtime::clock::{BootTime, ClockReading, WallTime, timeout};
+use leaselock_io::runtime::log_queue;
+use leaselock_io::runtime::tasks::Tasks;
+use leaselock_io::runtime::variables::Variables;
 use proto::lease::{DEFAULT_REQUEST_TIMEOUT, LeaseConfig};
 use proto::machine::{AcquireRequest, Role, Update, Wait, too_many_conflicts};
 use proto::protocol::admission::Access;
@@ -31,13 +35,7 @@ use crate::lease::guard::{LeaseBackend, LockGuard};
 use crate::lease::holding::{HeldLock, Holding, Nesting, waits_for_itself};
 use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
-use crate::storage::OnOutage;
-use crate::storage::RecordStore;
-use crate::storage::key;
-use leaselock_io::runtime::clock::{BootTime, ClockReading, WallTime, timeout};
-use leaselock_io::runtime::log_queue;
-use leaselock_io::runtime::tasks::Tasks;
-use leaselock_io::runtime::variables::Variables;
+use crate::storage::{OnOutage, RecordStore, key};
 
 /// How long a shutdown waits for releases and cleanups. Any leases that remain are left to expire.
 /// Without a timeout, an unresponsive store could keep the program from exiting.

@@ -13,6 +13,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use leaselock_io::runtime::clock::timeout;
+use leaselock_io::runtime::tasks::Spawn;
 use proto::machine::{Snapshot, Update, Wait};
 use proto::protocol::admission::queue::ListedTicket;
 use proto::protocol::expiry::ticket;
@@ -28,8 +30,6 @@ use crate::driver::record::RecordHandle;
 use crate::driver::{list, tickets};
 use crate::inspect::HolderInfo;
 use crate::lease::options::DeadIf;
-use leaselock_io::runtime::clock::timeout;
-use leaselock_io::runtime::tasks::Spawn;
 
 /// The delay between rounds of callbacks doubles from `MIN_DELAY` up to `MAX_DELAY`. We back off
 /// because a callback may use a rate-limited API: GitHub, for example, allows a workflow 1,000

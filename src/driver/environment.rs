@@ -4,6 +4,7 @@
 //! The machine calls these methods while its record is locked, so they must not block or drive a
 //! record.
 
+use leaselock_io::runtime::clock::{BootTime, ClockReading};
 use proto::lease::LossReason;
 use proto::machine::{Environment, OpId, Snapshot, StoreProfile};
 use proto::record::Record;
@@ -13,7 +14,6 @@ use proto::types::rng::Randomness;
 
 use crate::driver::attachments::Attachments;
 use crate::driver::services::Services;
-use leaselock_io::runtime::clock::{BootTime, ClockReading};
 
 /// The production [`Environment`]. It lives for a single call into a machine.
 pub(super) struct DriverEnv<'a> {

@@ -14,6 +14,7 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use leaselock_io::runtime::tasks::Spawn;
 use proto::machine::{Action, Query, QueryResult, Response, TicketState, Write};
 use proto::protocol::expiry::{TicketStatus, ticket};
 use proto::record::Ticket;
@@ -26,7 +27,6 @@ use crate::driver::store_time::initial_token;
 use crate::driver::ticket_probe::{Freshness, TicketProbe};
 use crate::driver::{list, tickets};
 use crate::storage::{OnAbsence, Priority};
-use leaselock_io::runtime::tasks::Spawn;
 
 /// Number of actions after which a task passes the next one to a new task. An in-memory store
 /// responds without ever yielding, so one busy record could otherwise monopolise the thread. The

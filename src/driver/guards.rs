@@ -11,6 +11,8 @@ use std::thread::ThreadId;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use leaselock_io::runtime::mutex::Mutex;
+use leaselock_io::runtime::tasks::{Spawn, Tasks};
 use proto::lease::{ReleaseKind, ReleaseOutcome};
 use proto::record::{Explanation, Kind};
 use serde::Serialize;
@@ -18,8 +20,6 @@ use tokio::sync::oneshot;
 
 use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard};
 use crate::lease::state::{BeginRelease, LeaseState};
-use leaselock_io::runtime::mutex::Mutex;
-use leaselock_io::runtime::tasks::{Spawn, Tasks};
 
 /// The result of a shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]

@@ -26,8 +26,7 @@ use tokio::sync::mpsc;
 
 use crate::driver::services::Services;
 use crate::inspect::{ListedName, LockInfo, LockState};
-use crate::storage::key;
-use crate::storage::{ListedRecord, OnAbsence, OnOutage, RecordStore};
+use crate::storage::{ListedRecord, OnAbsence, OnOutage, RecordStore, key};
 
 /// Maximum number of concurrent ticket reads per record.
 const CONCURRENT_TICKET_READS: usize = 16;

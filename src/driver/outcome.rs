@@ -1,11 +1,11 @@
 //! The outcome of an acquisition, as returned to its caller.
 
+use leaselock_io::runtime::clock::BootTime;
 use proto::machine::Snapshot;
 use proto::record::OnceResult;
 use proto::types::error::{Error, ErrorKind, Result};
 
 use crate::lease::guard::LockGuard;
-use leaselock_io::runtime::clock::BootTime;
 
 /// The result of an acquisition that ended without an error.
 #[derive(Debug)]

@@ -11,6 +11,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use leaselock_io::runtime::mutex::Mutex;
+use leaselock_io::runtime::tasks::Tasks;
 use proto::lease::LeaseConfig;
 use proto::machine::StoreProfile;
 use proto::types::error::{Result, ended_early, shut_down};
@@ -20,8 +22,6 @@ use crate::driver::guards::GuardList;
 use crate::driver::ticket_leases::TicketLeases;
 use crate::lease::options::LockOptions;
 use crate::storage::RecordStore;
-use leaselock_io::runtime::mutex::Mutex;
-use leaselock_io::runtime::tasks::Tasks;
 
 #[derive(Debug)]
 pub(super) struct Services {

@@ -5,6 +5,8 @@
 //! Tickets (places in a lock's queue) are leases too, but the program didn't ask for them, so they
 //! aren't counted as acquired locks.
 
+use leaselock_io::log_later;
+use leaselock_io::runtime::clock::ClockReading;
 use proto::machine::AcquireRequest;
 use proto::protocol::expiry::ExpiryRule;
 use proto::record::{Kind, Record};
@@ -12,8 +14,6 @@ use proto::types::error::Error;
 use proto::types::holder::HolderId;
 
 use crate::driver::outcome::AcquireOutcome;
-use leaselock_io::log_later;
-use leaselock_io::runtime::clock::ClockReading;
 
 /// Counts an acquisition attempt.
 pub(super) fn report_attempt() {

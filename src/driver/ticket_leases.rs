@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leaselock_io::runtime::mutex::Mutex;
 use proto::types::holder::HolderId;
 
 use crate::lease::guard::LockGuard;
 use crate::lease::state::LeaseState;
-use leaselock_io::runtime::mutex::Mutex;
 
 /// An open ticket. Dropping the handle releases the ticket, so each record that depends on the
 /// ticket keeps an `Arc` to it.

@@ -7,6 +7,8 @@
 
 use std::time::Duration;
 
+use leaselock_io::log_later;
+use leaselock_io::runtime::clock::{BootTime, ClockReading};
 use object_store::path::Path;
 use proto::lease::RENEWALS_PER_TTL;
 use proto::machine::{Snapshot, TicketLiveness, Update};
@@ -17,8 +19,6 @@ use proto::types::holder::HolderId;
 
 use crate::driver::record::RecordHandle;
 use crate::driver::store_time::fetch_store_time;
-use leaselock_io::log_later;
-use leaselock_io::runtime::clock::{BootTime, ClockReading};
 
 /// Checks whether another owner's ticket is alive, and ends it if it has expired.
 pub(crate) struct TicketProbe<'a> {

@@ -15,6 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use leaselock_io::log_later;
+use leaselock_io::runtime::tasks::Spawn;
 use proto::lease::{DEFAULT_REQUEST_TIMEOUT, LeaseOp, request_allowance};
 use proto::machine::{AcquireRequest, MAX_CONFLICTS, Role, Update, Wait, too_many_conflicts};
 use proto::protocol::admission::Access;
@@ -29,8 +31,6 @@ use crate::driver::ticket_leases::TicketHandle;
 use crate::driver::ticket_probe::{Freshness, TicketProbe};
 use crate::lease::options::LockOptions;
 use crate::storage::key;
-use leaselock_io::log_later;
-use leaselock_io::runtime::tasks::Spawn;
 
 /// How long a shutdown waits for the deletion of a ticket that was already closed by a write. Such
 /// a ticket blocks no one, and just remains until it's pruned.

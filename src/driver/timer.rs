@@ -13,14 +13,14 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures::FutureExt;
+use leaselock_io::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
+use leaselock_io::runtime::mutex::Mutex;
 use proto::machine::NEVER;
 use tokio::sync::Notify;
 
 use crate::driver::panics::MAX_PANICS;
 use crate::driver::services::Services;
 use crate::driver::slot_cache::SlotId;
-use leaselock_io::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
-use leaselock_io::runtime::mutex::Mutex;
 
 /// The timer's interface to a record.
 pub(super) trait Timed: Clone + Send + Sync + 'static {

@@ -5,11 +5,10 @@
 
 use std::sync::Arc;
 
+use leaselock_io::runtime::clock::{ClockReading, WallTime};
 use proto::machine::Snapshot;
 use proto::record::Record;
 use proto::types::error::Result;
-
-use leaselock_io::runtime::clock::{ClockReading, WallTime};
 
 /// The "modify" step of an update. Given a snapshot, returns the record to write, or `None` to
 /// write nothing. Runs while the record is locked, and is called again after each conflict.

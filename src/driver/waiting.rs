@@ -1,11 +1,11 @@
 //! Notices that an acquisition has to wait, and reports the `waiting` event. This sends no request.
 
 use futures::future::{BoxFuture, FutureExt};
+use leaselock_io::runtime::log_queue;
 use proto::types::holder::Owner;
 
 use crate::driver::record::RecordHandle;
 use crate::lease::events::Call;
-use leaselock_io::runtime::log_queue;
 
 /// Runs `acquisition`, and reports at most once that `call` is waiting for `record`.
 pub(super) async fn report_during<T>(

@@ -5,8 +5,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::time::Duration;
 
-use crate::inspect::{Completed, EndReason, LockInfo, PastHolder};
-use crate::once::{Run, Start};
 use futures::future::{BoxFuture, FutureExt};
 use proto::types::error::{Error, ErrorKind, Result};
 use proto::types::time::{BootTime, WallTime};
@@ -22,6 +20,8 @@ use crate::each::settings::Settings;
 use crate::each::shared_reads::SharedReads;
 use crate::each::survey::{ListOutcome, Polled, Survey};
 use crate::each::team::Team;
+use crate::inspect::{Completed, EndReason, LockInfo, PastHolder};
+use crate::once::{Run, Start};
 
 /// The initial poll interval while waiting for other workers.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);

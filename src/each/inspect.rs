@@ -4,9 +4,8 @@ use std::collections::{HashMap, HashSet};
 use std::future::ready;
 use std::time::SystemTime;
 
-use crate::inspect::{EndReason, ListedName, LockInfo, Owner};
-use crate::store::Store;
 use futures::{StreamExt, TryStreamExt, stream};
+use proto::record::rfc3339_or_null;
 use proto::types::error::Result;
 use proto::types::time::WallTime;
 use proto::types::token::FencingToken;
@@ -18,8 +17,9 @@ use crate::each::record::{BatchRecord, Plan};
 use crate::each::report::{Failure, last_reason};
 use crate::each::settings::{CONCURRENT_READS, Settings};
 use crate::each::survey::{Survey, done_until, read_items};
+use crate::inspect::{EndReason, ListedName, LockInfo, Owner};
 use crate::output::{self, Output};
-use proto::record::rfc3339_or_null;
+use crate::store::Store;
 
 /// The status of a batch, computed from its records by [`Each::inspect`](super::Each::inspect).
 ///

@@ -3,9 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::storage::key::escape::escape;
 use proto::types::error::{Error, ErrorKind, Result};
 use sha2::{Digest as _, Sha256};
+
+use crate::storage::key::escape::escape;
 
 /// An item's position in the caller's order. The other modules identify items by this index. It's a
 /// small type because each worker stores several per item.

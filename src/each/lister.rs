@@ -7,7 +7,6 @@
 
 use std::time::Duration;
 
-use crate::inspect::ListedName;
 use futures::TryStreamExt;
 use proto::types::error::Result;
 
@@ -15,6 +14,7 @@ use crate::each::bulletin::{Bulletin, Turn};
 use crate::each::items::Items;
 use crate::each::segments::ListedRecord;
 use crate::each::settings::Settings;
+use crate::inspect::ListedName;
 
 /// At S3's prices, one read costs about as much as listing this many names.
 pub(super) const NAMES_PER_READ: usize = 64;

@@ -13,7 +13,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::once::{Once, Run, Seen};
 use futures::channel::oneshot;
 use futures::future::{join, join_all};
 use proto::types::error::Result;
@@ -21,6 +20,7 @@ use proto::types::error::Result;
 use crate::each::items::{Index, Items};
 use crate::each::settings::{CONCURRENT_READS, Settings};
 use crate::each::shared_reads::SharedReads;
+use crate::once::{Once, Run, Seen};
 
 pub(super) struct Lookahead {
     settings: Settings,

@@ -33,12 +33,6 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::inspect::Kind;
-use crate::lease::guard::LockGuard;
-use crate::lease::options::LockOptions;
-use crate::once::check_key;
-use crate::storage::key::escape::escape;
-use crate::store::Store;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use proto::types::error::{Error, ErrorKind, Result};
 
@@ -58,6 +52,12 @@ use crate::each::settings::Settings;
 use crate::each::shared_reads::SharedReads;
 use crate::each::team::Member;
 pub use crate::each::team::Team;
+use crate::inspect::Kind;
+use crate::lease::guard::LockGuard;
+use crate::lease::options::LockOptions;
+use crate::once::check_key;
+use crate::storage::key::escape::escape;
+use crate::store::Store;
 
 /// The range that [`Once::retention`](crate::once::Once::retention) accepts.
 const RETENTIONS: RangeInclusive<Duration> =

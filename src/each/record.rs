@@ -7,11 +7,6 @@
 //!   keys that share a prefix.
 //! - Its payload is the [`Notes`], which a worker updates while holding the key as a plain lock.
 
-use crate::inspect::LockInfo;
-use crate::lease::guard::LockGuard;
-use crate::lease::options::LockOptions;
-use crate::lock::Lock;
-use crate::once::{Once, Start};
 use proto::record::Payload;
 use proto::types::error::{ErrorKind, Result};
 use serde::{Deserialize, Serialize};
@@ -19,7 +14,12 @@ use serde::{Deserialize, Serialize};
 use crate::each::items::Items;
 use crate::each::names::batch_key;
 use crate::each::settings::Settings;
+use crate::inspect::LockInfo;
+use crate::lease::guard::LockGuard;
+use crate::lease::options::LockOptions;
+use crate::lock::Lock;
 use crate::lock::readable::inspect_readable;
+use crate::once::{Once, Start};
 
 /// What the first call recorded about a batch. It never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

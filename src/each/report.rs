@@ -3,10 +3,11 @@
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
-use crate::inspect::{EndReason, LockInfo, PastHolder};
 use proto::types::error::{Error, ErrorKind, Result};
 use proto::types::text::printable;
 use serde::{Deserialize, Serialize};
+
+use crate::inspect::{EndReason, LockInfo, PastHolder};
 
 /// The progress of a batch, as far as one worker knows. Use [`Each::inspect`](super::Each::inspect)
 /// for counts across all workers.

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lease::options::LockOptions;
-use crate::once::Once;
-use crate::store::Store;
 use proto::types::time::BootTime;
 
 use crate::each::report::Progress;
+use crate::lease::options::LockOptions;
+use crate::once::Once;
+use crate::store::Store;
 
 /// The maximum number of reads in flight when a worker reads many records.
 pub(super) const CONCURRENT_READS: usize = 64;

@@ -8,11 +8,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::once::{Once, Seen};
 use futures::future::{BoxFuture, FutureExt, Shared, WeakShared};
 use proto::types::error::Result;
 
 use crate::each::items::Index;
+use crate::once::{Once, Seen};
 
 type Read = BoxFuture<'static, Result<Seen>>;
 

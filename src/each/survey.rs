@@ -38,8 +38,6 @@
 
 use std::time::Duration;
 
-use crate::inspect::{LockInfo, LockState};
-use crate::lease::guard::LockGuard;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use proto::record::Payload;
@@ -55,6 +53,8 @@ use crate::each::record::{BatchRecord, Notes};
 use crate::each::segments::{Listing, Segment};
 use crate::each::settings::{CONCURRENT_READS, Settings};
 use crate::each::summary::{self, NEVER, Summary};
+use crate::inspect::{LockInfo, LockState};
+use crate::lease::guard::LockGuard;
 
 pub(super) struct Survey {
     settings: Settings,

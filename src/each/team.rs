@@ -1,7 +1,8 @@
 //! [`Team`]: coordinates the workers of one call, all of which can be killed by a single crash.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use crate::each::bulletin::Bulletin;
 use crate::each::lister::words_for_listing;

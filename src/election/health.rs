@@ -8,10 +8,11 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use crate::lease::guard::LockGuard;
-use crate::lease::state::{LeasePhase, LeaseWatch};
 use proto::lease::LossReason;
 use proto::types::token::FencingToken;
+
+use crate::lease::guard::LockGuard;
+use crate::lease::state::{LeasePhase, LeaseWatch};
 
 /// The health of a candidate, as returned by
 /// [`Election::health`](crate::election::Election::health).

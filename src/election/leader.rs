@@ -2,13 +2,12 @@
 
 use std::time::SystemTime;
 
-use crate::inspect::{LockInfo, LockState, Owner};
-use proto::record::Payload;
+use proto::record::{Payload, rfc3339_or_null};
 use proto::types::holder::HolderId;
 use proto::types::token::FencingToken;
 use serde::Serialize;
 
-use proto::record::rfc3339_or_null;
+use crate::inspect::{LockInfo, LockState, Owner};
 
 /// An election's leader, according to the record.
 #[derive(Clone, Debug, PartialEq, Serialize)]

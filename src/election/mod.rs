@@ -19,11 +19,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::inspect::LockInfo;
-use crate::lease::guard::LockGuard;
-use crate::lease::options::LockOptions;
-use crate::lock::Lock;
-use crate::store::Store;
 use futures::future::BoxFuture;
 use futures::{Stream, TryStreamExt};
 use proto::lease::ReleaseOutcome;
@@ -31,6 +26,12 @@ use proto::record::Payload;
 use proto::types::error::{Error, ErrorKind, Result};
 use proto::types::token::FencingToken;
 use tokio::sync::watch;
+
+use crate::inspect::LockInfo;
+use crate::lease::guard::LockGuard;
+use crate::lease::options::LockOptions;
+use crate::lock::Lock;
+use crate::store::Store;
 
 mod health;
 mod leader;

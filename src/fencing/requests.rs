@@ -19,9 +19,8 @@ use tokio::sync::oneshot;
 
 use crate::driver::client::Client;
 use crate::fencing::errors::{conflict, erased};
-use crate::storage::key;
 use crate::storage::objects::{ConflictingObject, FencedObject, NewObject, Padding};
-use crate::storage::{OnAbsence, RecordStore, Transfers};
+use crate::storage::{OnAbsence, RecordStore, Transfers, key};
 
 /// How long an operation keeps retrying, excluding the time spent transferring a large object.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,8 +1,7 @@
 //! Distinguishes the library's internal records from the user's records.
 
-use crate::once::JOBS_FOLDER;
-
 use crate::each::Part;
+use crate::once::JOBS_FOLDER;
 use crate::output;
 
 /// Returns whether `name` is one of this library's internal records, which lists shown to people

@@ -6,15 +6,15 @@ pub(crate) mod internal;
 use std::collections::{BTreeMap, HashSet};
 use std::time::SystemTime;
 
-use crate::inspect::{EndReason, HolderInfo, Kind, LockInfo, LockState, PastHolder};
-use crate::store::Store;
 use futures::{Stream, TryStreamExt};
+use proto::record::rfc3339_or_null;
 use proto::types::error::Result;
 use serde::Serialize;
 
 use crate::each::{Each, Part};
 use crate::history::internal::is_internal_name;
-use proto::record::rfc3339_or_null;
+use crate::inspect::{EndReason, HolderInfo, Kind, LockInfo, LockState, PastHolder};
+use crate::store::Store;
 
 /// If a folder has more keys than this, we check whether it's a batch. The listing can miss a
 /// running batch's own record, which may have been written before the requested time range.

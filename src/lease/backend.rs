@@ -8,11 +8,10 @@
 use std::fmt;
 use std::sync::Arc;
 
+use leaselock_io::runtime::tasks::Spawn;
 use proto::lease::{LeaseOp, ReleaseKind, ReleaseOutcome};
 use proto::types::error::Result;
 use tokio::sync::oneshot;
-
-use leaselock_io::runtime::tasks::Spawn;
 
 /// Executes a guard's commands. There's one implementation for a lease on a single record, and one
 /// for a quorum.

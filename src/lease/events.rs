@@ -19,6 +19,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use leaselock_io::runtime::clock::{Clock, ClockReading};
+use leaselock_io::runtime::log_queue;
 use proto::lease::LossReason;
 use proto::types::error::Error;
 use proto::types::holder::Owner;
@@ -28,9 +30,6 @@ use serde_json::Value;
 use tracing::field::{Field, Visit, display};
 use tracing::level_filters::LevelFilter;
 use tracing::{Dispatch, Event, Level, Span, dispatcher, event_enabled, info, warn};
-
-use leaselock_io::runtime::clock::{Clock, ClockReading};
-use leaselock_io::runtime::log_queue;
 
 const WAITING: &str = "leaselock::events::waiting";
 const ACQUIRED: &str = "leaselock::events::acquired";

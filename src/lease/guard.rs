@@ -25,6 +25,10 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
 use futures::future::{self, BoxFuture, FutureExt, Shared};
+#[cfg(feature = "schedule")]
+use leaselock_io::runtime::clock::WallTime;
+use leaselock_io::runtime::log_queue;
+use leaselock_io::runtime::tasks::Spawn;
 use proto::lease::{LeaseOp, LossReason, ReleaseKind, ReleaseOutcome, lost};
 use proto::record::{Explanation, PastHolder, Payload};
 use proto::types::error::{Error, ErrorKind, Result};
@@ -38,10 +42,6 @@ pub(crate) use crate::lease::state::lost_or_ended;
 use crate::lease::state::{BeginRelease, LeaseState, LeaseWatch, not_held_error};
 #[cfg(feature = "schedule")]
 use crate::schedule::Period;
-#[cfg(feature = "schedule")]
-use leaselock_io::runtime::clock::WallTime;
-use leaselock_io::runtime::log_queue;
-use leaselock_io::runtime::tasks::Spawn;
 
 /// An RAII guard for a lock. The lock is held while [`is_held`](Self::is_held) returns `true`.
 ///
@@ -1115,9 +1115,10 @@ pub(crate) async fn observe<T>(guards: &[LockGuard], work: impl Future<Output = 
 
 #[cfg(test)]
 mod tests {
+    use leaselock_io::runtime::mutex::Mutex;
+
     use super::*;
     use crate::lease::state::testing::{ManualClock, at, id};
-    use leaselock_io::runtime::mutex::Mutex;
 
     /// A backend that stores its commands for the test to inspect.
     #[derive(Default)]

@@ -246,8 +246,9 @@ fn round_to_milliseconds(duration: Duration) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proto::types::error::ErrorKind;
+
+    use super::*;
 
     fn seconds(count: u64) -> Duration {
         Duration::from_secs(count)

@@ -250,7 +250,10 @@ macro_rules! set_given {
     )+};
 }
 
-pub(crate) use {common_setters, further_setters, option_methods, setters};
+pub(crate) use common_setters;
+pub(crate) use further_setters;
+pub(crate) use option_methods;
+pub(crate) use setters;
 
 impl LockOptions {
     common_setters!("let options = leaselock::LockOptions::new()");

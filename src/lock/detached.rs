@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures::future::{BoxFuture, FutureExt};
+use leaselock_io::runtime::log_queue;
 use proto::lease::{LeaseConfig, LeaseOp, LossReason, lost};
 use proto::machine::{Snapshot, Update, wrong_kind};
 use proto::protocol::expiry::remaining;
@@ -29,7 +30,6 @@ use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
 use crate::lease::state::BeginRelease;
-use leaselock_io::runtime::log_queue;
 
 /// A lease that isn't tied to a process. Any process can [resume](crate::Lock::resume) or
 /// [release](crate::Lock::release_detached) it.

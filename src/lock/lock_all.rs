@@ -23,6 +23,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::{BoxFuture, FutureExt, join_all, select_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
+use leaselock_io::runtime::clock::{BootTime, Clock, timeout};
 use proto::lease::{LeaseConfig, LossReason, ReleaseKind, ReleaseOutcome};
 use proto::machine::Wait;
 use proto::record::{Kind, PastHolder};
@@ -39,7 +40,6 @@ use crate::lease::setters::option_methods;
 use crate::lease::state::LeaseWatch;
 use crate::lock::methods::timeout_method;
 use crate::storage::key;
-use leaselock_io::runtime::clock::{BootTime, Clock, timeout};
 
 /// The window's size after a wait, and the factor by which it then grows.
 const FIRST_WINDOW: usize = 4;

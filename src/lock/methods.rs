@@ -65,4 +65,5 @@ macro_rules! flush_method {
     };
 }
 
-pub(crate) use {flush_method, timeout_method};
+pub(crate) use flush_method;
+pub(crate) use timeout_method;

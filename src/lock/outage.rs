@@ -6,10 +6,9 @@
 
 use std::time::Duration;
 
+use leaselock_io::runtime::clock::BootTime;
 use proto::machine::Wait;
 use proto::types::error::Error;
-
-use leaselock_io::runtime::clock::BootTime;
 
 /// How long an outage must last before a wait without a deadline reports it.
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
@@ -54,9 +53,10 @@ impl StoreOutage {
 
 #[cfg(test)]
 mod tests {
+    use proto::types::error::ErrorKind;
+
     use super::AfterFailure::{GiveUp, Retry};
     use super::*;
-    use proto::types::error::ErrorKind;
 
     fn at(seconds: u64) -> BootTime {
         BootTime::new(Duration::from_secs(seconds))

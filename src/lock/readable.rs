@@ -1,8 +1,9 @@
 //! A strict record read, for callers that must not mistake an unreadable record for an empty one.
 
+use proto::types::error::{Error, ErrorKind, Result};
+
 use crate::inspect::LockInfo;
 use crate::lock::Lock;
-use proto::types::error::{Error, ErrorKind, Result};
 
 /// Like [`Lock::inspect`], but fails if the record is unreadable. Such a record would otherwise
 /// appear to have no holder and no history.

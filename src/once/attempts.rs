@@ -13,6 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leaselock_io::runtime::clock::ClockReading;
 use proto::lease::DEFAULT_REQUEST_TIMEOUT;
 use proto::machine::{Snapshot, Update, Wait};
 use proto::types::error::{Error, ErrorKind, Result};
@@ -21,7 +22,6 @@ use crate::driver::LockTarget;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::lock::outage::{AfterFailure, StoreOutage};
-use leaselock_io::runtime::clock::ClockReading;
 
 /// The maximum interval between reads while waiting out `retry_after`. We keep reading because an
 /// operator may reset the key, or a caller without that limit may succeed.

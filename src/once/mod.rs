@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
+use leaselock_io::runtime::clock::WallTime;
 use proto::machine::{Snapshot, Wait};
 use proto::record::fingerprint::Fingerprint;
 use proto::record::{Kind, OnceResult};
@@ -63,7 +64,6 @@ use crate::schedule::{Period, Schedule};
 pub(crate) use crate::storage::key::JOBS_FOLDER;
 #[cfg(feature = "schedule")]
 pub(crate) use crate::storage::key::WAIT_SEPARATOR;
-use leaselock_io::runtime::clock::WallTime;
 
 /// A handle for work that runs once per key.
 ///

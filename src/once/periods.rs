@@ -17,6 +17,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use leaselock_io::runtime::clock::{BootTime, ClockReading, WallTime};
+use leaselock_io::runtime::mutex::Mutex;
 use proto::inspect::PeriodInfo;
 use proto::machine::{Snapshot, Update, Wait, wrong_kind};
 use proto::protocol::period;
@@ -31,8 +33,6 @@ use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::once::attempts::{read_record, retrying};
 use crate::schedule::{Period, Schedule};
-use leaselock_io::runtime::clock::{BootTime, ClockReading, WallTime};
-use leaselock_io::runtime::mutex::Mutex;
 
 /// The log target for warnings about problems that the user wouldn't otherwise notice. The CLI
 /// prints these even with `-q`.

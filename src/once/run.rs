@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
+use leaselock_io::runtime::clock::WallTime;
+use leaselock_io::runtime::log_queue;
 use proto::inspect::result_missing;
 use proto::lease::ReleaseOutcome;
 use proto::protocol::once::Completion;
@@ -20,8 +22,6 @@ use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::once::seen::ReadAhead;
 use crate::once::success::{Recording, UnrecordedSuccesses};
-use leaselock_io::runtime::clock::WallTime;
-use leaselock_io::runtime::log_queue;
 
 /// The configuration of a [`Once`](crate::once::Once). A run keeps a copy for recording its result.
 #[derive(Clone)]

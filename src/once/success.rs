@@ -20,6 +20,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use leaselock_io::runtime::clock::{ClockReading, WallTime};
+use leaselock_io::runtime::mutex::Mutex;
 use proto::lease::{LossReason, lost};
 use proto::machine::{Snapshot, Update, Wait};
 use proto::protocol::lock::why_entry_is_lost;
@@ -32,8 +34,6 @@ use proto::types::token::FencingToken;
 use crate::driver::{AcquireOutcome, LockTarget};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
-use leaselock_io::runtime::clock::{ClockReading, WallTime};
-use leaselock_io::runtime::mutex::Mutex;
 
 /// The default for how long to keep trying to record a success, in addition to one TTL.
 ///

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use futures::future::{FutureExt, join_all, select_all};
+use leaselock_io::runtime::clock::{BootTime, timeout};
 use proto::machine::Wait;
 use proto::types::backoff::{Backoff, POLLING, RETRYING};
 use proto::types::error::{Error, ErrorKind, Result, ended_early};
@@ -21,7 +22,6 @@ use crate::quorum::lease::into_composite_guard;
 use crate::quorum::round::{Round, RoundOutcome};
 use crate::quorum::tally::RoundFailure;
 use crate::quorum::view::no_majority;
-use leaselock_io::runtime::clock::{BootTime, timeout};
 
 /// How many races a `Wait::Try` acquisition may lose without seeing a winner before it gives up.
 /// The lock may well be free in that case, so a single split vote shouldn't cause a failure.

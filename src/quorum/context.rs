@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use leaselock_io::runtime::clock::Clock;
 use proto::lease::LeaseConfig;
 
 use crate::driver::client::Client;
-use leaselock_io::runtime::clock::Clock;
 
 /// The lock's name, stores and options, shared by all rounds and by the resulting lease.
 #[derive(Debug)]

@@ -21,8 +21,13 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
-use proto::lease::{LeaseOp, LossReason, ReleaseKind, ReleaseOutcome, lost};
-use proto::lease::{RENEWALS_PER_TTL, until_renewal};
+use leaselock_io::log_later;
+use leaselock_io::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
+use leaselock_io::runtime::mutex::Mutex;
+use leaselock_io::runtime::tasks::Spawn;
+use proto::lease::{
+    LeaseOp, LossReason, RENEWALS_PER_TTL, ReleaseKind, ReleaseOutcome, lost, until_renewal,
+};
 use proto::protocol::expiry::holder_validity;
 use proto::record::Explanation;
 use proto::types::error::{Error, ErrorKind, Result};
@@ -34,10 +39,6 @@ use crate::lease::state::LeaseState;
 use crate::lock::lock_all::release_all;
 use crate::quorum::round::Round;
 use crate::quorum::vote::MemberReport;
-use leaselock_io::log_later;
-use leaselock_io::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
-use leaselock_io::runtime::mutex::Mutex;
-use leaselock_io::runtime::tasks::Spawn;
 
 /// Converts a winning round into the user's guard, and starts its [`CompositeTask`].
 ///

@@ -35,6 +35,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
+use leaselock_io::runtime::clock::Clock;
 use proto::machine::Wait;
 use proto::record::Kind;
 use proto::types::error::{Error, ErrorKind, Result};
@@ -50,9 +51,7 @@ use crate::lease::setters::option_methods;
 use crate::lock::methods::timeout_method;
 use crate::quorum::context::QuorumContext;
 pub use crate::quorum::view::{QuorumInfo, QuorumMember};
-use crate::storage::OnOutage;
-use crate::storage::key;
-use leaselock_io::runtime::clock::Clock;
+use crate::storage::{OnOutage, key};
 
 /// An odd number of independent stores that grant locks by majority.
 ///

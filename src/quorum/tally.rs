@@ -4,6 +4,7 @@
 //! A member is *pending* until its first report, which says that it's free, busy or failed. Once
 //! the round has proposed a token, a free member reports again: acquired, refused or failed.
 
+use leaselock_io::runtime::clock::BootTime;
 use proto::types::error::{Error, ErrorKind};
 use proto::types::token::FencingToken;
 
@@ -11,7 +12,6 @@ use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::quorum::view::most_common_holder;
 use crate::quorum::vote::MemberReport;
-use leaselock_io::runtime::clock::BootTime;
 
 /// The reports of one round. Owns the guards of the acquired members.
 #[derive(Debug)]

@@ -14,6 +14,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leaselock_io::runtime::clock::BootTime;
 use proto::lease::LeaseConfig;
 use proto::machine::{Role, Wait};
 use proto::types::error::{Error, ErrorKind, Result};
@@ -24,7 +25,6 @@ use tokio::sync::watch;
 use crate::driver::{AcquireOutcome, LockTarget};
 use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
-use leaselock_io::runtime::clock::BootTime;
 
 /// How far two members' clocks and response times may differ before the first holder of a new lock
 /// loses a vote.

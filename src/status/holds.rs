@@ -3,12 +3,12 @@
 use std::cmp::Reverse;
 use std::time::{Duration, SystemTime};
 
-use crate::inspect::{HolderInfo, LockInfo, LockState};
-use crate::store::Store;
 use proto::types::error::Result;
 
+use crate::inspect::{HolderInfo, LockInfo, LockState};
 use crate::lock::readable::inspect_readable;
 use crate::status::judge::{USUAL_SKEW, between, describe_duration};
+use crate::store::Store;
 
 /// A lock's record, with only the holders whose leases haven't expired, longest hold first.
 pub(super) struct Holds {

@@ -7,11 +7,11 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::inspect::{EndReason, HolderInfo, LockInfo, LockState, Owner, PastHolder, PeriodInfo};
 use jiff::SignedDuration;
 use proto::types::error::{Error, ErrorKind, Result};
 use proto::types::time::WallTime;
 
+use crate::inspect::{EndReason, HolderInfo, LockInfo, LockState, Owner, PastHolder, PeriodInfo};
 use crate::status::periods::{Periods, latest_schedule};
 use crate::status::verdict::{Health, JobStatus};
 

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::inspect::LockState;
-use crate::store::Store;
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::types::error::{Error, ErrorKind, Result};
 
+use crate::inspect::LockState;
 use crate::status::holds::Holds;
 use crate::status::judge::describe_duration;
 use crate::status::verdict::{LockHealth, LockStatus};
+use crate::store::Store;
 
 /// The maximum number of locks to read concurrently.
 const CONCURRENT_LOCKS: usize = 64;

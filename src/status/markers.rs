@@ -1,10 +1,10 @@
 //! Reads the *markers*, which say that a key is a scheduled job.
 
-use crate::once::JOBS_FOLDER;
-use crate::store::Store;
 use proto::types::error::{ErrorKind, Result};
 
 use crate::lock::readable::inspect_readable;
+use crate::once::JOBS_FOLDER;
+use crate::store::Store;
 
 pub(super) fn marker_of(name: &str) -> String {
     format!("{JOBS_FOLDER}{name}")

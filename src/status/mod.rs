@@ -17,16 +17,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use crate::inspect::{Kind, ListedName, LockInfo, LockState};
-use crate::once::{Forget, JOBS_FOLDER};
-use crate::store::Store;
 use futures::future::{BoxFuture, FutureExt, try_join};
 use futures::lock::Mutex;
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::types::error::{Error, ErrorKind, Result};
 
 use crate::each::Each;
+use crate::inspect::{Kind, ListedName, LockInfo, LockState};
 use crate::lock::readable::inspect_readable;
+use crate::once::{Forget, JOBS_FOLDER};
 use crate::output::Output;
 use crate::status::locks::LockChecks;
 use crate::status::markers::{is_marked, marker_of};
@@ -35,6 +34,7 @@ pub use crate::status::verdict::{
 };
 #[doc(hidden)]
 pub use crate::status::waits::{announce_wait, jobs_of_waiters, withdraw_wait};
+use crate::store::Store;
 
 /// The maximum number of jobs to read concurrently.
 const CONCURRENT_JOBS: usize = 64;

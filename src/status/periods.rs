@@ -4,10 +4,10 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::inspect::{EndReason, LockInfo, LockState, PastHolder, PeriodInfo};
-use crate::schedule::{Period, Schedule};
 use proto::types::error::Result;
 
+use crate::inspect::{EndReason, LockInfo, LockState, PastHolder, PeriodInfo};
+use crate::schedule::{Period, Schedule};
 use crate::status::verdict::{PeriodOutcome, PeriodVerdict};
 
 /// Allows for a scheduler that starts the job late. This is also the default at healthchecks.io.

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use crate::inspect::{HolderInfo, Kind, LockState, PastHolder};
+use proto::record::{ms, rfc3339_or_null};
 use serde::Serialize;
 
-use proto::record::{ms, rfc3339_or_null};
+use crate::inspect::{HolderInfo, Kind, LockState, PastHolder};
 
 /// The result of a status query.
 #[derive(Clone, Debug, Serialize)]

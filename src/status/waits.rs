@@ -16,12 +16,6 @@ use std::collections::BTreeMap;
 use std::future::ready;
 use std::time::{Duration, SystemTime};
 
-use crate::inspect::{ListedName, LockInfo, LockState, Owner, this_host};
-use crate::lease::holding::HeldLock;
-use crate::lease::options::LockOptions;
-use crate::lock::Lock;
-use crate::once::{JOBS_FOLDER, WAIT_SEPARATOR};
-use crate::store::Store;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::record::Payload;
@@ -30,10 +24,16 @@ use proto::types::holder::HolderId;
 use proto::types::token::FencingToken;
 use serde::{Deserialize, Serialize};
 
+use crate::inspect::{ListedName, LockInfo, LockState, Owner, this_host};
+use crate::lease::holding::HeldLock;
+use crate::lease::options::LockOptions;
+use crate::lock::Lock;
+use crate::once::{JOBS_FOLDER, WAIT_SEPARATOR};
 use crate::status::holds::{Holds, held_for};
 use crate::status::judge::between;
 use crate::status::markers::{is_marked, marker_of};
 use crate::status::verdict::{JobStatus, Wait};
+use crate::store::Store;
 
 /// How many of a job's processes can announce a wait at once. Records outlive their holders, so a
 /// record per process would make the listing grow forever.

@@ -29,10 +29,6 @@ pub(crate) mod probes;
 pub(crate) mod records;
 mod write;
 
-pub(crate) use crate::storage::check::verifier::Purpose;
-pub(crate) use crate::storage::records::codec::check_counter;
-pub(crate) use crate::storage::records::listing::ListedRecord;
-pub(crate) use crate::storage::records::store::RecordStore;
 pub(crate) use leaselock_io::backend::limit::Priority;
 pub(crate) use leaselock_io::backend::version::{last_modified, to_condition};
 pub(crate) use leaselock_io::transport::error::{
@@ -40,3 +36,8 @@ pub(crate) use leaselock_io::transport::error::{
 };
 pub(crate) use leaselock_io::transport::retry::OnOutage;
 pub(crate) use leaselock_io::transport::transfers::Transfers;
+
+pub(crate) use crate::storage::check::verifier::Purpose;
+pub(crate) use crate::storage::records::codec::check_counter;
+pub(crate) use crate::storage::records::listing::ListedRecord;
+pub(crate) use crate::storage::records::store::RecordStore;

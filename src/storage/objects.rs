@@ -13,6 +13,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use leaselock_io::backend::version::version_of;
+use leaselock_io::backend::{Backend, Delivery};
+use leaselock_io::transport::error::OnAbsence;
+use leaselock_io::transport::transfers::Transfers;
+use leaselock_io::transport::{FetchedObject, Transport};
 use object_store::path::Path;
 use object_store::{Attribute, Attributes};
 use proto::record::{FenceMetadata, WriteId, find_padding, pad_at_end, pad_json};
@@ -22,11 +27,6 @@ use proto::types::error::{Error, ErrorKind, Result};
 use crate::storage::check::verifier::Verifier;
 use crate::storage::write::attempt::ConditionalWrite;
 use crate::storage::write::read_back::{Found, Retries};
-use leaselock_io::backend::version::version_of;
-use leaselock_io::backend::{Backend, Delivery};
-use leaselock_io::transport::error::OnAbsence;
-use leaselock_io::transport::transfers::Transfers;
-use leaselock_io::transport::{FetchedObject, Transport};
 
 /// No cloud accepts a longer key. Azure counts characters, whereas S3 and Google count bytes.
 const MAX_KEY_CHARS: usize = 1024;

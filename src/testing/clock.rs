@@ -12,11 +12,10 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::runtime::Handle;
-use tokio::time::Instant;
-
 use leaselock_io::runtime::clock::{BootTime, Clock, ClockReading, SystemClock};
 use leaselock_io::runtime::mutex::Mutex;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
 
 /// The longest tokio timer that we set, so that a deadline of "never" can't overflow tokio's clock.
 /// A longer sleep sets a new timer when this one fires.

@@ -49,6 +49,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use leaselock_io::runtime::activity::Activity;
+use leaselock_io::runtime::clock::Clock;
+use leaselock_io::runtime::log_queue;
+use leaselock_io::runtime::tasks::{Spawn, TaskRuntime, Tasks};
+use leaselock_io::runtime::variables::Variables;
 use proto::lease::LeaseOp;
 use proto::machine::wrong_kind;
 use proto::record::Kind;
@@ -67,11 +72,6 @@ use crate::storage::open::{self, OpenOptions};
 use crate::store::Store;
 use crate::testing::clock::FakeClock;
 use crate::testing::objects::Connection;
-use leaselock_io::runtime::activity::Activity;
-use leaselock_io::runtime::clock::Clock;
-use leaselock_io::runtime::log_queue;
-use leaselock_io::runtime::tasks::{Spawn, TaskRuntime, Tasks};
-use leaselock_io::runtime::variables::Variables;
 
 /// The owner of the locks that the fake acquires for the other process.
 const OTHER_OWNER: &str = "another process";

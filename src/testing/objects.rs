@@ -10,16 +10,16 @@ use std::sync::{Arc, MutexGuard};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use leaselock_io::backend::BoxError;
+use leaselock_io::backend::delete::{ConditionalDelete, not_current};
+use leaselock_io::runtime::clock::Clock;
+use leaselock_io::runtime::mutex::Mutex;
 use object_store::UpdateVersion;
 use object_store::path::Path;
 use tokio::sync::{RwLock, RwLockWriteGuard};
 
 use crate::conditional_store::{ConditionalStore, StoredObject};
 use crate::testing::clock::FakeClock;
-use leaselock_io::backend::BoxError;
-use leaselock_io::backend::delete::{ConditionalDelete, not_current};
-use leaselock_io::runtime::clock::Clock;
-use leaselock_io::runtime::mutex::Mutex;
 
 /// One process's connection to the bucket. Cutting it also cuts its clones.
 #[derive(Clone)]

@@ -272,9 +272,10 @@ fn the_io_crate_never_reads_a_record() {
 
 #[test]
 fn only_records_know_their_json() {
-    // Other JSON is allowed in three places: the store check's claim, the cloud providers'
-    // credential formats, and the diagnosis report.
+    // Other JSON is allowed in four places: the fields of events, the store check's claim, the
+    // diagnosis report, and the cloud providers' credential formats.
     let allowed = [
+        "src/lease/events.rs",
         "src/storage/check/claim.rs",
         "src/storage/check/diagnosis.rs",
         "crates/io/src/cloud/aws/credentials.rs",

@@ -18,9 +18,7 @@ use crate::commands::batches::{self, Named};
 use crate::commands::show;
 use crate::config::open;
 use crate::output::exit::{self, CliError};
-use crate::output::question;
-use crate::output::stdout;
-use crate::output::{format, summary, times, user};
+use crate::output::{format, question, stdout, summary, times, user};
 
 /// Breaks a lock, or a key's current run, and prints the outcome.
 ///

@@ -6,8 +6,7 @@
 use crate::config::Settings;
 use crate::config::keys::KEYS;
 use crate::output::exit::CliError;
-use crate::output::layout;
-use crate::output::stdout;
+use crate::output::{layout, stdout};
 
 /// Prints the table. `settings` holds the merged settings from the command line, the environment
 /// and the configuration files. Values go through `shown`, which redacts secrets.

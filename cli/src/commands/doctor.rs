@@ -13,9 +13,8 @@ use leaselock::diagnosis::{Diagnosis, Feature, Finding, Status, Support, Verdict
 use crate::args::{DoctorArgs, GlobalArgs};
 use crate::config::open;
 use crate::output::exit::CliError;
-use crate::output::format;
 use crate::output::layout::{self, DEFAULT_COLUMNS};
-use crate::output::stdout;
+use crate::output::{format, stdout};
 
 /// How long `--meet` waits for the other `doctor`, which may have to be started by hand.
 const MEETING_TIMEOUT: Duration = Duration::from_secs(120);

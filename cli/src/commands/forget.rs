@@ -18,9 +18,7 @@ use crate::commands::batches::{self, Named};
 use crate::commands::show;
 use crate::config::open;
 use crate::output::exit::{self, CliError};
-use crate::output::question;
-use crate::output::stdout;
-use crate::output::{format, summary, user};
+use crate::output::{format, question, stdout, summary, user};
 
 /// Erases the success and prints its owner. Asks for confirmation first, unless `--expect-token` or
 /// `--force` was given.

@@ -16,8 +16,7 @@ use crate::commands::batches::{self, Named};
 use crate::config::open;
 use crate::output::exit::{self, CliError};
 use crate::output::read_progress::ReadProgress;
-use crate::output::stdout;
-use crate::output::{format, layout, summary, times};
+use crate::output::{format, layout, stdout, summary, times};
 
 /// The table heading for a single name's history. The last column is for remarks, such as a failure
 /// reason.

@@ -14,8 +14,7 @@ use crate::clock;
 use crate::config::open;
 use crate::output::exit::{self, CliError};
 use crate::output::spinner::{DELAY, Spinner, TICK};
-use crate::output::stdout;
-use crate::output::{format, times};
+use crate::output::{format, stdout, times};
 use crate::sys::signals::{self, Signals};
 
 /// Interval between progress lines when stderr isn't a terminal. A run can take an hour, and the

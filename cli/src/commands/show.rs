@@ -22,9 +22,8 @@ use crate::config::open;
 use crate::output::exit::CliError;
 use crate::output::layout::{self, field};
 use crate::output::read_progress::ReadProgress;
-use crate::output::stdout;
 use crate::output::times::{self, time_and_age};
-use crate::output::{format, summary};
+use crate::output::{format, stdout, summary};
 
 /// The `--json` output. A lock and a batch can share a name, but have no fields in common, so both
 /// can be flattened into one object.

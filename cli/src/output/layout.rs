@@ -2,11 +2,11 @@
 
 use std::io;
 
+use textwrap::{Options, WordSeparator, WordSplitter};
 use unicode_width::UnicodeWidthStr;
 
 use crate::output::format::printable;
 use crate::output::screen;
-use textwrap::{Options, WordSeparator, WordSplitter};
 
 /// The width we assume for a file, a pipe, or a terminal that doesn't report its size.
 pub(crate) const DEFAULT_COLUMNS: usize = 80;

@@ -6,9 +6,7 @@
 use std::io;
 use std::time::Duration;
 
-use crate::output::layout;
-use crate::output::screen;
-use crate::output::stderr;
+use crate::output::{layout, screen, stderr};
 
 /// Delay before the first frame, so that quick commands don't flicker.
 pub(crate) const DELAY: Duration = Duration::from_millis(500);

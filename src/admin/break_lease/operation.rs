@@ -569,8 +569,9 @@ fn not_held(name: &str, why: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proto::types::holder::Owner;
+
+    use super::*;
 
     fn token(value: u64) -> FencingToken {
         FencingToken::new(value).unwrap()

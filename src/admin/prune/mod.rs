@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::TryStreamExt;
+use leaselock_io::runtime::mutex::Mutex;
 use object_store::ObjectMeta;
 use object_store::path::Path;
 pub use proto::protocol::prune::KeptReason;
@@ -25,10 +26,8 @@ use crate::admin::prune::pruner::Pruner;
 use crate::admin::prune::report::PruneOutcome;
 pub use crate::admin::prune::report::{PruneProgress, PruneReport, PrunedKind};
 use crate::driver::client::Client;
-use crate::storage::key;
 use crate::storage::key::OwnObject;
-use crate::storage::{ListedRecord, is_blocked_by_snapshots, may_lack_permission};
-use leaselock_io::runtime::mutex::Mutex;
+use crate::storage::{ListedRecord, is_blocked_by_snapshots, key, may_lack_permission};
 
 const PERMISSIONS: &str = "pruning needs permission to list and read objects, to delete records \
      conditionally, and to write and delete below `.leaselock/`";

@@ -23,10 +23,9 @@ use crate::admin::prune::report::{PruneOutcome, PruneProgress, PrunedKind};
 use crate::driver::RecordHandle;
 use crate::driver::client::Client;
 use crate::driver::ticket_probe::{Freshness, TicketProbe};
-use crate::storage::key;
 use crate::storage::probes::delete::DeletionCheck;
 use crate::storage::records::delete::Deletion;
-use crate::storage::{RecordStore, last_modified};
+use crate::storage::{RecordStore, key, last_modified};
 
 /// Prunes individual objects, and holds the state shared across one run.
 pub(super) struct Pruner {

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leaselock_io::runtime::mutex::Mutex;
 use proto::protocol::prune::KeptReason;
 use proto::types::error::Error;
 use serde::{Serialize, Serializer};
-
-use leaselock_io::runtime::mutex::Mutex;
 
 /// The counts from one run of [`Store::prune`](crate::Store::prune).
 ///

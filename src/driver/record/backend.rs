@@ -3,15 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use leaselock_io::runtime::tasks::Spawn;
 use proto::lease::LeaseOp;
 use proto::machine::OpId;
 use proto::record::{Kind, Mode};
 
 use crate::driver::attachments::Caller;
-use crate::lease::guard::{GuardCommand, LeaseBackend};
-use leaselock_io::runtime::tasks::Spawn;
-
 use crate::driver::record::RecordHandle;
+use crate::lease::guard::{GuardCommand, LeaseBackend};
 
 /// Forwards one guard's commands to its record's machine.
 #[derive(Debug)]

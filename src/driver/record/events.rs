@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use leaselock_io::log_later;
+use leaselock_io::runtime::clock::ClockReading;
 use proto::lease::{LossReason, ReleaseOutcome};
 use proto::machine::{Event, Grant, OpId, Reply};
 use proto::record::Kind;
@@ -14,17 +16,14 @@ use proto::types::error::{ErrorKind, Result};
 use crate::driver::attachments::{Caller, ReleaseReply};
 use crate::driver::outcome::AcquireOutcome;
 use crate::driver::panics::{catch_panic, retry_on_panic};
+use crate::driver::record::LockedRecord;
+use crate::driver::record::backend::RecordBackend;
 use crate::driver::telemetry;
 use crate::driver::update::Updated;
 use crate::lease::events::End;
 use crate::lease::guard::LockGuard;
 use crate::lease::state::{LeaseState, Occupancy};
 use crate::storage::key;
-use leaselock_io::log_later;
-use leaselock_io::runtime::clock::ClockReading;
-
-use crate::driver::record::LockedRecord;
-use crate::driver::record::backend::RecordBackend;
 
 impl LockedRecord<'_> {
     /// Delivers all of the machine's pending events to the relevant callers and guards.

@@ -17,8 +17,8 @@
 //! lock's record. See the vocabulary in ARCHITECTURE.md.
 //!
 //! The [`Driver`] looks up records by name and keeps them in its timer, and a [`RecordHandle`]
-//! points back to it, so the two share this file. [`slot`] has a record's state, [`events`] delivers
-//! the machine's events, and [`backend`] takes a guard's commands.
+//! points back to it, so the two share this file. [`slot`] has a record's state, [`events`]
+//! delivers the machine's events, and [`backend`] takes a guard's commands.
 
 mod backend;
 mod events;
@@ -30,6 +30,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
+use leaselock_io::runtime::clock::{BootTime, ClockReading, WallTime};
+use leaselock_io::runtime::mutex::Mutex;
+use leaselock_io::runtime::tasks::Spawn;
 use object_store::path::Path;
 use proto::lease::LossReason;
 use proto::machine::{
@@ -50,11 +53,7 @@ use crate::driver::services::Services;
 use crate::driver::slot_cache::{SlotCache, SlotId};
 use crate::driver::timer::{NewTask, Timed, Timer};
 use crate::driver::update::{MAX_ATTEMPTS, Updated};
-use crate::storage::key;
-use crate::storage::{OnAbsence, RecordStore};
-use leaselock_io::runtime::clock::{BootTime, ClockReading, WallTime};
-use leaselock_io::runtime::mutex::Mutex;
-use leaselock_io::runtime::tasks::Spawn;
+use crate::storage::{OnAbsence, RecordStore, key};
 
 /// Spawns a task that performs an action and feeds the response back to the record. This is a
 /// callback because performing an action may drive other records, such as a ticket's.

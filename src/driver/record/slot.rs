@@ -4,12 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use leaselock_io::runtime::mutex::Mutex;
 use object_store::path::Path;
 use proto::machine::RecordMachine;
 
 use crate::driver::attachments::Attachments;
 use crate::driver::slot_cache::{Evictable, EvictionCost, SlotId};
-use leaselock_io::runtime::mutex::Mutex;
 
 /// How this process is using one record. The fake store uses this to decide whether to skip time.
 #[derive(Debug, Default)]

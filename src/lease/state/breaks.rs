@@ -11,10 +11,9 @@
 
 use std::collections::BTreeMap;
 
+use leaselock_io::runtime::clock::ClockReading;
 use proto::lease::LossReason;
 use proto::types::holder::HolderId;
-
-use leaselock_io::runtime::clock::ClockReading;
 
 /// The break state of one lease. For a ticket, this includes the breaks of the entries under it.
 #[derive(Debug, Default)]

@@ -7,9 +7,8 @@
 
 use std::time::Duration;
 
-use proto::protocol::expiry::holder_validity;
-
 use leaselock_io::runtime::clock::{BootTime, ClockReading, WallTime};
+use proto::protocol::expiry::holder_validity;
 
 /// The end of a period that began at a known time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
+use leaselock_io::runtime::clock::ClockReading;
 use proto::lease::LeaseConfig;
 
 use crate::lease::state::deadline::Deadline;
-use leaselock_io::runtime::clock::ClockReading;
 
 /// The start time of one hold. The maximum duration is stored in the [`LeaseConfig`], which many
 /// leases share.

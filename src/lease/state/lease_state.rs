@@ -46,6 +46,9 @@ use std::sync::{Arc, OnceLock};
 use std::thread::ThreadId;
 use std::time::{Duration, SystemTime};
 
+use leaselock_io::log_later;
+use leaselock_io::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, WallTime};
+use leaselock_io::runtime::mutex::Mutex;
 use proto::lease::{LeaseConfig, LossReason};
 use proto::record::{Explanation, Kind, PendingBreak, SharedHistoryEntry};
 use proto::types::error::Error;
@@ -66,9 +69,6 @@ use crate::lease::state::status::LeaseStatus;
 use crate::lease::state::watched::Watched;
 use crate::lease::state::work_outcome::WorkOutcome;
 use crate::storage::RecordStore;
-use leaselock_io::log_later;
-use leaselock_io::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, WallTime};
-use leaselock_io::runtime::mutex::Mutex;
 
 static NEXT_SERIAL: AtomicU64 = AtomicU64::new(0);
 

@@ -14,8 +14,9 @@
 
 use std::time::Duration;
 
-use crate::lease::state::phase::LeasePhase;
 use leaselock_io::runtime::clock::ClockReading;
+
+use crate::lease::state::phase::LeasePhase;
 
 /// The state of one member, as reported to [`Members::check`].
 #[derive(Clone, Debug)]
@@ -143,9 +144,10 @@ impl<M> Members<M> {
 
 #[cfg(test)]
 mod tests {
+    use proto::lease::LossReason;
+
     use super::*;
     use crate::lease::state::testing::{at, clocks};
-    use proto::lease::LossReason;
 
     fn live(valid_from: ClockReading) -> MemberState {
         MemberState::Live { valid_from, is_overdue: false }

@@ -14,8 +14,9 @@
 
 use std::time::Duration;
 
-use crate::lease::state::deadline::Deadline;
 use leaselock_io::runtime::clock::{BootTime, ClockReading};
+
+use crate::lease::state::deadline::Deadline;
 
 /// One continuous period during which a lease is overdue.
 #[derive(Debug)]

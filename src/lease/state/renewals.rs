@@ -7,10 +7,9 @@
 
 use std::time::Duration;
 
+use leaselock_io::runtime::clock::ClockReading;
 use proto::lease::LossReason;
 use proto::types::error::{Error, ErrorKind, with_causes};
-
-use leaselock_io::runtime::clock::ClockReading;
 
 /// The outcome of a lease's renewals so far.
 #[derive(Debug)]

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use leaselock_io::runtime::clock::{BootTime, Clock, ClockReading, WallTime};
+use leaselock_io::runtime::mutex::Mutex;
 use proto::types::holder::HolderId;
 use proto::types::token::FencingToken;
 
 use crate::lease::options::LockOptions;
 use crate::lease::state::lease_state::LeaseState;
-use leaselock_io::runtime::clock::{BootTime, Clock, ClockReading, WallTime};
-use leaselock_io::runtime::mutex::Mutex;
 
 pub(crate) fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)

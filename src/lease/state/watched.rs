@@ -10,9 +10,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use tokio::sync::Notify;
-
 use leaselock_io::runtime::mutex::Mutex;
+use tokio::sync::Notify;
 
 /// A value behind a mutex, with a change counter.
 #[derive(Debug)]

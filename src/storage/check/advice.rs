@@ -12,11 +12,10 @@
 use std::fmt;
 
 use leaselock_check::{Verdict, step};
+use leaselock_io::transport::error::{is_refusal, may_lack_permission};
 use proto::types::error::{Error, ErrorKind, Result};
 use serde::ser::SerializeStruct;
 use serde::{Serialize, Serializer};
-
-use leaselock_io::transport::error::{is_refusal, may_lack_permission};
 
 /// Advice for operators whose store has no safe conditional delete.
 pub(in crate::storage) const INSTEAD_OF_PRUNING: &str = "put a date into the names of your locks, and let a \

@@ -34,6 +34,11 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use leaselock_check::Dialect;
+use leaselock_io::backend::Backend;
+use leaselock_io::backend::version::{to_condition, version_of};
+use leaselock_io::runtime::clock::WallTime;
+use leaselock_io::transport::error::{OnAbsence, RequestError};
+use leaselock_io::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
 use object_store::path::Path;
 use proto::storage::{StoreTimeBounds, Version};
 use proto::types::error::{ErrorKind, Result};
@@ -41,11 +46,6 @@ use proto::types::text::printable;
 
 use crate::storage::check::minio;
 use crate::storage::check::proof::Proof;
-use leaselock_io::backend::Backend;
-use leaselock_io::backend::version::{to_condition, version_of};
-use leaselock_io::runtime::clock::WallTime;
-use leaselock_io::transport::error::{OnAbsence, RequestError};
-use leaselock_io::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
 
 /// The `tracing` target for events warning that the store may be untrustworthy. No call returns
 /// these as errors, so the CLI prints them even without `-v`. It depends on this exact name.

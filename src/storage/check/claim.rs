@@ -16,17 +16,16 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use leaselock_check::Dialect;
+use leaselock_io::backend::version::{last_modified, to_condition, version_of};
+use leaselock_io::runtime::clock::BootTime;
+use leaselock_io::transport::error::{MissingETag, RequestError};
+use leaselock_io::transport::{Transport, uncached};
 use object_store::path::Path;
 use proto::storage::Version;
 use proto::types::text::printable;
 use serde::{Deserialize, Serialize};
 
 use crate::storage::check::cache;
-use leaselock_io::backend::version::last_modified;
-use leaselock_io::backend::version::{to_condition, version_of};
-use leaselock_io::runtime::clock::BootTime;
-use leaselock_io::transport::error::{MissingETag, RequestError};
-use leaselock_io::transport::{Transport, uncached};
 
 /// How long a claim may go without a heartbeat before a process that needs the result takes it
 /// over. Allows for two heartbeats, plus timestamps that are rounded to whole seconds.

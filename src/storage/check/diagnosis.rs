@@ -17,23 +17,21 @@ use http::Uri;
 pub use leaselock_check::Dialect;
 pub use leaselock_check::Verdict;
 use leaselock_check::{self as check, Check, Depth, Object, RequestResult, Subject, step};
+use leaselock_io::backend::Backend;
+use leaselock_io::backend::limit::{Priority, max_in_flight};
+use leaselock_io::backend::version::to_condition;
+use leaselock_io::transport::error::{MissingETag, RequestError};
+use leaselock_io::transport::{
+    CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, providers, uncached,
+};
 use object_store::path::Path;
 use object_store::{ObjectMeta, PutOptions, UpdateVersion};
 use proto::types::error::{Error, ErrorKind, Result};
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 
-use crate::storage::check::advice;
 #[doc(hidden)]
 pub use crate::storage::check::advice::{Feature, Status, Support};
-use crate::storage::check::cache;
-use crate::storage::check::leftovers;
-use crate::storage::check::minio;
-use leaselock_io::backend::Backend;
-use leaselock_io::backend::limit::{Priority, max_in_flight};
-use leaselock_io::backend::version::to_condition;
-use leaselock_io::transport::error::{MissingETag, RequestError};
-use leaselock_io::transport::providers;
-use leaselock_io::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
+use crate::storage::check::{advice, cache, leftovers, minio};
 
 /// The result of one step of the store check.
 pub type Finding = check::Finding<Error>;

@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use futures::{StreamExt, future, stream};
 use leaselock_check::SCRATCH_PREFIX;
-use object_store::ObjectMeta;
-
 use leaselock_io::backend::version::last_modified;
 use leaselock_io::time::store_clock;
-use leaselock_io::transport::SCRATCH;
-use leaselock_io::transport::Transport;
+use leaselock_io::transport::{SCRATCH, Transport};
+use object_store::ObjectMeta;
 
 /// Younger objects are kept, since a check may still be running and would fail without them.
 pub(super) const MIN_AGE: Duration = Duration::from_secs(3600);

@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use http::{Extensions, HeaderMap, Uri};
 use leaselock_check::{Failure, RequestResult};
-use proto::types::error::{Error, ErrorKind};
-
 use leaselock_io::runtime::clock;
 use leaselock_io::transport::response::{ObservedResponse, SharedExchange};
 use leaselock_io::transport::{Transport, providers};
+use proto::types::error::{Error, ErrorKind};
 
 pub(super) const HINT: &str = "keep your locks on a MinIO with one drive or in another store, or \
      update MinIO to a build with the fix for minio/minio#21603: see \

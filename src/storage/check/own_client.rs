@@ -21,15 +21,15 @@
 use std::time::Duration;
 
 use leaselock_check::Dialect;
+use leaselock_io::backend::version::{last_modified, to_condition, version_of};
+use leaselock_io::transport::error::RequestError;
+use leaselock_io::transport::{FetchedObject, Transport, uncached};
 use object_store::path::Path;
 use proto::record::fingerprint::sha256_hex;
 use proto::storage::Version;
 
 use crate::storage::check::cache::{ALERT_TARGET, CachedCheck, OBJECT_NAME, text_of};
 use crate::storage::check::proof::Proof;
-use leaselock_io::backend::version::{last_modified, to_condition, version_of};
-use leaselock_io::transport::error::RequestError;
-use leaselock_io::transport::{FetchedObject, Transport, uncached};
 
 /// Maximum difference between the timestamp in a pass (by the writer's clock) and its
 /// `Last-Modified` (by the store's). A copy made within this window goes undetected.

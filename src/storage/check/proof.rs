@@ -11,10 +11,9 @@ use std::time::Duration;
 
 use chrono::{DateTime, SecondsFormat};
 use leaselock_check::{Diagnosis, Failure, Finding};
+use leaselock_io::runtime::clock::WallTime;
 use proto::types::error::{Error, ErrorKind};
 use proto::types::text::printable;
-
-use leaselock_io::runtime::clock::WallTime;
 
 /// The first word of a serialised proof. A pass starts with a number instead.
 const MARK: &str = "unfit";

@@ -8,14 +8,14 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::{StreamExt, future};
+use leaselock_io::backend::Backend;
+use leaselock_io::transport::{FetchedObject, Transport};
 use object_store::ObjectMeta;
 use object_store::path::Path;
 
 use crate::storage::check::cache::ALERT_TARGET;
 use crate::storage::check::diagnosis::Steps;
 use crate::storage::key;
-use leaselock_io::backend::Backend;
-use leaselock_io::transport::{FetchedObject, Transport};
 
 const CONSEQUENCE: &str = "two holders with the same token, if other hosts use the original. To \
      survive the loss of a region, use a quorum of independent buckets. After a failover, follow \

@@ -13,10 +13,11 @@
 
 use std::ops::Range;
 
+use leaselock_io::runtime::clock::BootTime;
+
 use crate::storage::check::cache::CacheHit;
 use crate::storage::check::diagnosis::Dialect;
 use crate::storage::check::proof::Proof;
-use leaselock_io::runtime::clock::BootTime;
 
 /// A recheck is needless if it passes, but finds different versioning than the write that triggered
 /// it. After this many in a row, we stop comparing both the versioning and the server of writes.

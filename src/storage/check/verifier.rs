@@ -34,6 +34,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leaselock_check::{Depth, Failure};
+use leaselock_io::log_later;
+use leaselock_io::runtime::clock::BootTime;
+use leaselock_io::runtime::mutex::Mutex;
+use leaselock_io::transport::Transport;
 use proto::lease::DEFAULT_REQUEST_TIMEOUT;
 use proto::storage::Version;
 use proto::types::error::{Error, ErrorKind, Result};
@@ -46,10 +50,6 @@ use crate::storage::check::leftovers;
 use crate::storage::check::own_client::SavedRaces;
 use crate::storage::check::proof::{self, Proof};
 use crate::storage::check::results::{CheckResults, CheckState, KnownProof};
-use leaselock_io::log_later;
-use leaselock_io::runtime::clock::BootTime;
-use leaselock_io::runtime::mutex::Mutex;
-use leaselock_io::transport::Transport;
 
 /// Delay between reading a stale pass and starting to refresh it. By then, the acquisition that
 /// triggered the read has usually finished, so it doesn't compete with the races. A process that

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use http::Extensions;
-
 use leaselock_io::runtime::clock::WallTime;
 use leaselock_io::transport::response::SharedExchange;
 

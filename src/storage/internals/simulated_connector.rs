@@ -1,7 +1,6 @@
 //! Stands in for our HTTP connector in the simulation, which doesn't use HTTP.
 
 use http::{Extensions, Uri};
-
 use leaselock_io::runtime::clock::{BootTime, WallTime};
 use leaselock_io::time::date_monitor::DateMonitor;
 use leaselock_io::transport::response::{Exchange, ObservedResponse, SharedExchange};

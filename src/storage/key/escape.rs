@@ -84,10 +84,10 @@ mod tests {
     use std::collections::HashMap;
 
     use object_store::path::Path;
+    use proto::record::Kind;
 
     use super::*;
     use crate::storage::key::key_of;
-    use proto::record::Kind;
 
     /// Returns every sequence of up to four pieces that the naming or escaping rules treat
     /// specially.

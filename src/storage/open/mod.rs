@@ -14,17 +14,6 @@ mod shared_clients;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreScheme};
-use proto::types::error::{Error, ErrorKind, Result};
-#[cfg(feature = "__http")]
-use proto::{lease::REQUEST_TIMEOUTS_PER_TTL, record::MIN_TTL};
-use url::Url;
-
-use crate::storage::check::verifier::Verifier;
-use crate::storage::key;
-use crate::storage::open::local_store::LocalStore;
-use crate::storage::records::store::RecordStore;
 use leaselock_io::backend::delete::{Deleter, MemoryStore};
 use leaselock_io::backend::{Backend, OpenedStore};
 #[cfg(feature = "__http")]
@@ -40,6 +29,17 @@ use leaselock_io::config::url_parts::{
 use leaselock_io::platform;
 use leaselock_io::runtime::variables::Variables;
 use leaselock_io::transport::Transport;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreScheme};
+use proto::types::error::{Error, ErrorKind, Result};
+#[cfg(feature = "__http")]
+use proto::{lease::REQUEST_TIMEOUTS_PER_TTL, record::MIN_TTL};
+use url::Url;
+
+use crate::storage::check::verifier::Verifier;
+use crate::storage::key;
+use crate::storage::open::local_store::LocalStore;
+use crate::storage::records::store::RecordStore;
 
 /// `leaselock run` strips secret options from the URL that it passes to its child. It replaces each
 /// one with `withheld.NAME=ORIGIN`, where `ORIGIN` says where the option came from.
@@ -463,9 +463,8 @@ fn open_directory(url: &Url, _options: &mut OpenOptions) -> Result<OpenedStore> 
 /// `hints::explain` supplies a message and a hint for common causes, such as a full disk.
 #[cfg(unix)]
 fn unusable_directory(root: &std::path::Path, error: object_store::Error) -> Error {
-    use object_store::Error::{NotFound, NotSupported, PermissionDenied};
-
     use leaselock_io::transport::hints;
+    use object_store::Error::{NotFound, NotSupported, PermissionDenied};
 
     let kind = match error {
         PermissionDenied { .. } => ErrorKind::PermissionDenied,
@@ -520,8 +519,9 @@ fn reject_remaining_options(options: &OpenOptions, complaint: &str) -> Result<()
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use leaselock_io::backend::identity::StoreIdentity;
+
+    use super::*;
 
     fn identity(text: &str) -> Option<StoreIdentity> {
         let (store, _) = url(text, OpenOptions::default()).unwrap();

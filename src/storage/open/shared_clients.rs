@@ -15,15 +15,14 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-use proto::types::error::Result;
-use url::Url;
-
 use leaselock_io::backend::OpenedStore;
 use leaselock_io::config::credentials::Callback;
 use leaselock_io::config::options::OpenOptions;
 use leaselock_io::platform::{self, FileVersion};
 use leaselock_io::runtime::mutex::Mutex;
 use leaselock_io::runtime::process_local::ProcessLocal;
+use proto::types::error::Result;
+use url::Url;
 
 /// Maximum number of cached clients. A process rarely uses more stores at once. If it does, it only
 /// loses the sharing, because a store keeps its client alive after eviction.

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use leaselock_check::SCRATCH_PREFIX;
+use leaselock_io::backend::delete::DeleteTarget;
+use leaselock_io::transport::error::RequestError;
 use object_store::path::Path;
 use proto::storage::{RetryPolicy, Version, WriteOutcome};
 use proto::types::error::{Error, ErrorKind, Result};
@@ -17,8 +19,6 @@ use crate::storage::check::advice::INSTEAD_OF_PRUNING;
 use crate::storage::check::diagnosis::Steps;
 use crate::storage::records::delete::{Candidate, Deletion};
 use crate::storage::records::store::RecordStore;
-use leaselock_io::backend::delete::DeleteTarget;
-use leaselock_io::transport::error::RequestError;
 
 /// Number of races to run. SeaweedFS 4.48 with versioning fails about a third of them. Much rarer
 /// faults go undetected.

@@ -9,6 +9,12 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use leaselock_check::{Verdict, step};
+use leaselock_io::backend::Backend;
+use leaselock_io::backend::version::last_modified;
+use leaselock_io::runtime::clock::BootTime;
+use leaselock_io::transport::error::RequestError;
+use leaselock_io::transport::retry::OnOutage;
+use leaselock_io::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, uncached};
 use object_store::path::{Path, PathPart};
 use object_store::{PutMode, UpdateVersion};
 use proto::record::Kind;
@@ -20,12 +26,6 @@ use crate::storage::check::diagnosis::{Diagnosis, Steps};
 use crate::storage::check::verifier::Purpose;
 use crate::storage::key;
 use crate::storage::records::store::RecordStore;
-use leaselock_io::backend::Backend;
-use leaselock_io::backend::version::last_modified;
-use leaselock_io::runtime::clock::BootTime;
-use leaselock_io::transport::error::RequestError;
-use leaselock_io::transport::retry::OnOutage;
-use leaselock_io::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, uncached};
 
 /// Number of successful responses, and of error responses, that the clock probe samples. The date
 /// monitor has also seen all responses from the preceding store check.

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use leaselock_io::runtime::clock::BootTime;
+use leaselock_io::transport::Transport;
 use proto::types::error::Result;
 
 use crate::storage::check;
 use crate::storage::check::diagnosis::{Diagnosis, Steps};
 use crate::storage::check::replica::ReplicaWatch;
 use crate::storage::check::verifier::{Purpose, Verifier};
-use leaselock_io::runtime::clock::BootTime;
-use leaselock_io::transport::Transport;
 
 /// The store check of one store, which verifies that conditional writes are honoured.
 #[derive(Clone, Copy)]

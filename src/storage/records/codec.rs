@@ -14,16 +14,16 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
+use leaselock_io::backend::Backend;
+use leaselock_io::runtime::clock;
+use leaselock_io::transport::Transport;
+use leaselock_io::transport::error::RequestError;
 use object_store::path::Path;
 use proto::record::{Record, RecordError};
 use proto::types::error::{Error, ErrorKind, Result};
 use proto::types::token::FencingToken;
 
 use crate::storage::key;
-use leaselock_io::backend::Backend;
-use leaselock_io::runtime::clock;
-use leaselock_io::transport::Transport;
-use leaselock_io::transport::error::RequestError;
 
 /// Decodes the record at `key`. The inner error means that the body is corrupt, or refers to
 /// tickets that we wouldn't find.

@@ -7,6 +7,11 @@
 
 use std::time::Duration;
 
+use leaselock_io::backend::Backend;
+use leaselock_io::backend::delete::DeleteTarget;
+use leaselock_io::backend::version::{to_condition, version_of};
+use leaselock_io::runtime::clock;
+use leaselock_io::transport::error::{OnAbsence, RequestError};
 use object_store::PutMode;
 use object_store::path::Path;
 use proto::storage::{Read, RetryPolicy};
@@ -16,11 +21,6 @@ use proto::types::error::{Error, ErrorKind, Result};
 use crate::storage::key;
 use crate::storage::records::store::RecordStore;
 use crate::storage::write::read_back::Retries;
-use leaselock_io::backend::Backend;
-use leaselock_io::backend::delete::DeleteTarget;
-use leaselock_io::backend::version::{to_condition, version_of};
-use leaselock_io::runtime::clock;
-use leaselock_io::transport::error::{OnAbsence, RequestError};
 
 /// Timeout for each request. It can be generous, since no lease depends on these requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

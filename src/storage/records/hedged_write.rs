@@ -15,6 +15,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use leaselock_io::transport::hedge::{Certainty, Class};
 use proto::record::Kind;
 use proto::storage::{RetryPolicy, WriteOutcome};
 use proto::types::holder::Nonce;
@@ -23,7 +24,6 @@ use crate::storage::key;
 use crate::storage::records::store::RecordStore;
 use crate::storage::write::attempt::ConditionalWrite;
 use crate::storage::write::read_back::Found;
-use leaselock_io::transport::hedge::{Certainty, Class};
 
 /// The extra request sent alongside a slow write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use proto::types::backoff::Backoff;
-
 use leaselock_io::transport::Transport;
+use proto::types::backoff::Backoff;
 
 /// What we have measured of one store's latency, and the delays that follow from it.
 #[derive(Clone, Copy)]

@@ -4,15 +4,15 @@ use std::future::ready;
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
+use leaselock_io::backend::version::last_modified;
+use leaselock_io::transport::Transport;
+use leaselock_io::transport::retry::OnOutage;
 use object_store::ObjectMeta;
 use object_store::path::Path;
 use proto::types::error::Result;
 use proto::types::time::WallTime;
 
 use crate::storage::key;
-use leaselock_io::backend::version::last_modified;
-use leaselock_io::transport::Transport;
-use leaselock_io::transport::retry::OnOutage;
 
 /// A record as it appears in a listing, which may be arbitrarily out of date (hazard H33).
 #[derive(Clone, Debug)]

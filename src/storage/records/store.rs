@@ -26,6 +26,15 @@ use std::time::Duration;
 
 use futures::TryFutureExt;
 use futures::stream::BoxStream;
+use leaselock_io::backend::identity::StoreIdentity;
+use leaselock_io::backend::version::{last_modified, version_of};
+use leaselock_io::runtime::clock::{BootTime, Clock, WallTime};
+use leaselock_io::time::store_clock::StoreClock;
+use leaselock_io::transport::error::{OnAbsence, RequestError};
+use leaselock_io::transport::hedge::Class;
+use leaselock_io::transport::retry::{OnOutage, ReadRetrier};
+use leaselock_io::transport::transfers::Transfers;
+use leaselock_io::transport::{FetchedObject, Transport, uncached};
 use object_store::ObjectMeta;
 use object_store::path::{Path, PathPart};
 use proto::record::{Kind, Mode, Record, RecordError, SalvagedFields, Ticket};
@@ -49,15 +58,6 @@ use crate::storage::records::time::StoreTime;
 use crate::storage::records::{codec, listing, tickets};
 use crate::storage::write::attempt::ConditionalWrite;
 use crate::storage::write::read_back::{Found, Retries};
-use leaselock_io::backend::identity::StoreIdentity;
-use leaselock_io::backend::version::{last_modified, version_of};
-use leaselock_io::runtime::clock::{BootTime, Clock, WallTime};
-use leaselock_io::time::store_clock::StoreClock;
-use leaselock_io::transport::error::{OnAbsence, RequestError};
-use leaselock_io::transport::hedge::Class;
-use leaselock_io::transport::retry::{OnOutage, ReadRetrier};
-use leaselock_io::transport::transfers::Transfers;
-use leaselock_io::transport::{FetchedObject, Transport, uncached};
 
 /// The concurrent request limit assumed for a store that has none. It's the default on most hosts.
 const USUAL_MAX_REQUESTS: usize = 128;

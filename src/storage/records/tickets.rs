@@ -9,6 +9,10 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use leaselock_io::backend::version::last_modified;
+use leaselock_io::runtime::clock;
+use leaselock_io::transport::Transport;
+use leaselock_io::transport::error::RequestError;
 use object_store::path::Path;
 use proto::record::{Record, Ticket};
 use proto::storage::USUAL_REQUEST;
@@ -16,10 +20,6 @@ use proto::types::error::Result;
 use proto::types::time::WallTime;
 
 use crate::storage::key;
-use leaselock_io::backend::version::last_modified;
-use leaselock_io::runtime::clock;
-use leaselock_io::transport::Transport;
-use leaselock_io::transport::error::RequestError;
 
 /// The size in bytes of a closed ticket, which is equivalent to a deleted one. A ticket with a
 /// holder is several times larger.

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use proto::storage::StoreTimeBounds;
-use proto::types::error::Result;
-
 use leaselock_io::backend::Backend;
 use leaselock_io::runtime::clock::WallTime;
 use leaselock_io::time::store_clock::{self, StoreClock};
 use leaselock_io::transport::Transport;
+use proto::storage::StoreTimeBounds;
+use proto::types::error::Result;
 
 /// The ways to get one store's time.
 #[derive(Clone, Copy)]
@@ -51,7 +50,7 @@ impl StoreTime<'_> {
     }
 
     /// Fetches a time that can prove an expiry, which may take requests. `from_response` is the
-    /// [`Read::now`] that needs confirming, if any. Returns `None` if there's no trustworthy time.
+    /// `Read::now` that needs confirming, if any. Returns `None` if there's no trustworthy time.
     pub(crate) async fn fetch(
         self,
         from_response: Option<StoreTimeBounds>,
@@ -64,7 +63,7 @@ impl StoreTime<'_> {
         }
     }
 
-    /// Whether the store reports its time in responses. If so, a read without [`Read::now`] means
+    /// Whether the store reports its time in responses. If so, a read without `Read::now` means
     /// that its clock can't be used.
     pub(crate) fn is_in_responses(self) -> bool {
         matches!(self.transport.backend(), Backend::Cloud { .. })

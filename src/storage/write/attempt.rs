@@ -3,15 +3,15 @@
 //! If the attempt isn't acknowledged, `read_back.rs` determines the outcome.
 
 use bytes::Bytes;
+use leaselock_io::backend::version::to_condition;
+use leaselock_io::transport::Transport;
+use leaselock_io::transport::error::{OnAbsence, RequestError};
+use leaselock_io::transport::transfers::Transfers;
 use object_store::Attributes;
 use object_store::path::Path;
 use proto::storage::{RetryPolicy, Version};
 
 use crate::storage::check::verifier::Verifier;
-use leaselock_io::backend::version::to_condition;
-use leaselock_io::transport::Transport;
-use leaselock_io::transport::error::{OnAbsence, RequestError};
-use leaselock_io::transport::transfers::Transfers;
 
 /// A write that may safely be sent any number of times.
 ///

@@ -17,6 +17,10 @@
 
 use std::time::Duration;
 
+use leaselock_io::runtime::clock::BootTime;
+use leaselock_io::transport::Transport;
+use leaselock_io::transport::error::RequestError;
+use leaselock_io::transport::transfers::Transfers;
 use proto::storage::{Read, RetryPolicy, USUAL_REQUEST, Version, WriteOutcome, is_throttled};
 use proto::types::backoff::Backoff;
 use proto::types::error::{Error, ErrorKind, Result};
@@ -24,10 +28,6 @@ use proto::types::holder::Nonce;
 
 use crate::storage::check::verifier::Verifier;
 use crate::storage::write::attempt::ConditionalWrite;
-use leaselock_io::runtime::clock::BootTime;
-use leaselock_io::transport::Transport;
-use leaselock_io::transport::error::RequestError;
-use leaselock_io::transport::transfers::Transfers;
 
 /// What a read-back found in the store.
 pub(in crate::storage) enum Found<'a> {

@@ -15,9 +15,8 @@ use leaselock::{DetachedLease, ErrorKind, HolderId, LockGuard, Store};
 use serde_json::json;
 
 use crate::acquire::guard::AnyGuard;
-use crate::acquire::nested;
 use crate::acquire::request::{AcquireOutcome, AcquireRequest, LockMode, owner_options};
-use crate::acquire::wait;
+use crate::acquire::{nested, wait};
 use crate::args::{AcquireArgs, GlobalArgs, HandleArgs, ReleaseArgs, RenewArgs};
 use crate::commands::detached::file::{Handle, TempHandleFile};
 use crate::config::open;

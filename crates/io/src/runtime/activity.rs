@@ -8,7 +8,7 @@
 //! Instead, we count the tasks that are running or have been woken. A task is still counted when it
 //! wakes the next one, so the count reaches zero only at the end of the chain.
 //!
-//! Only [`FakeStore`](crate::testing::FakeStore) uses this. Other stores' tasks aren't wrapped.
+//! Only `FakeStore` uses this. Other stores' tasks aren't wrapped.
 
 use std::future::poll_fn;
 use std::pin::pin;

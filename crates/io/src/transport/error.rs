@@ -26,15 +26,13 @@ use proto::types::error::ErrorKind::{
 };
 use proto::types::error::{Error, ErrorKind, Summary, chain, with_causes};
 
-use crate::backend::BoxError;
-use crate::backend::Delivery;
+use crate::backend::{BoxError, Delivery};
 use crate::runtime::clock::TimedOut;
-use crate::transport::client_errors;
 use crate::transport::error_codes::{self, RetryClass};
 use crate::transport::error_parsing::ErrorText;
-use crate::transport::hints;
 use crate::transport::hints::{ExplainedFailure, NoConnection};
 use crate::transport::response::Exchange;
+use crate::transport::{client_errors, hints};
 
 /// The error cause for a response that came from something other than the store.
 pub(crate) const NOT_FROM_THE_STORE: &str =

@@ -28,15 +28,14 @@
 
 use std::error::Error as StdError;
 
+use Matcher::{Codes, Phrase};
+use Source::{Alibaba, Azure, Ceph, FakeGcs, Google, Http, Kms, Minio, R2, S3};
 use proto::types::error::ErrorKind::{
     InvalidName, InvalidUrl, PermissionDenied, StoreNotFound, UnfitStore,
 };
 use proto::types::error::{Error, ErrorKind, chain};
 
 use crate::transport::error_parsing::ErrorText;
-
-use Matcher::{Codes, Phrase};
-use Source::{Alibaba, Azure, Ceph, FakeGcs, Google, Http, Kms, Minio, R2, S3};
 
 /// One row of the table, which groups equivalent errors from different stores.
 pub(super) struct KnownError {

@@ -14,7 +14,6 @@ use crate::runtime::clock::{self, Clock};
 use crate::transport::error::RequestError;
 use crate::transport::pages::Pages;
 use crate::transport::retry::{OnOutage, ReadRetrier};
-
 use crate::transport::{Transport, pages, wait_for_slot};
 
 /// The timeout for one page of a listing. Pages are large, so it's several times the usual request

@@ -923,11 +923,11 @@ pub fn uncached(content_type: &'static str) -> Attributes {
 #[cfg(test)]
 mod tests {
     use object_store::memory::InMemory;
+    use proto::storage::USUAL_REQUEST;
 
     use super::*;
     use crate::runtime::clock::SystemClock;
     use crate::runtime::rng::SystemRandomness;
-    use proto::storage::USUAL_REQUEST;
 
     impl Transport {
         /// Creates a transport for an empty in-memory store that is treated as `backend`.

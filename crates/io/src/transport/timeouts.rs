@@ -8,7 +8,6 @@ use proto::storage::USUAL_REQUEST;
 use proto::types::backoff::{Backoff, RETRYING};
 
 use crate::transport::error::RequestError;
-
 use crate::transport::{Attempt, CHECK_REQUEST_TIMEOUT, RequestKind, Transport};
 
 /// The longest timeout that is granted in full to the first read-back attempt after a write times

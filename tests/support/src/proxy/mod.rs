@@ -18,14 +18,13 @@ mod http;
 mod imitation;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::fmt;
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
+use std::{fmt, io};
 
 use leaselock::clock::{Clock, SystemClock};
 use percent_encoding::percent_decode_str;

@@ -353,11 +353,13 @@ fn wrap(error: Error) -> object_store::Error {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst};
+    use std::sync::atomic::Ordering::SeqCst;
+    use std::sync::atomic::{AtomicU32, AtomicU64};
+
+    use proto::types::error::with_causes;
 
     use super::*;
     use crate::runtime::clock::WallTime;
-    use proto::types::error::with_causes;
 
     /// A fake clock (in whole seconds) and credential source, both controlled by the test.
     #[derive(Debug)]

@@ -29,11 +29,10 @@ use object_store::client::{
 };
 use proto::types::error::{Error, ErrorKind, with_causes};
 
-use crate::cloud::http::body;
 use crate::cloud::http::clients::HttpClients;
 use crate::cloud::http::compression::{self, is_object_read};
 use crate::cloud::http::pool::{Connections, was_closed};
-use crate::cloud::http::quoted_secrets;
+use crate::cloud::http::{body, quoted_secrets};
 use crate::runtime::clock::{BootTime, Clock, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::time::date_monitor::DateMonitor;
