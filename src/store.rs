@@ -88,8 +88,8 @@ impl Store {
     /// than the locks. Paths are relative to the client's root.
     ///
     /// Keep and reuse the handle, because each one checks the client before its first write, as
-    /// described at [`check_preconditions`](crate::StoreBuilder::check_preconditions). It does so even if that option is off
-    /// for this store.
+    /// described at [`check_preconditions`](crate::StoreBuilder::check_preconditions). It does so
+    /// even if that option is off for this store.
     ///
     /// The check takes about 20 requests, on objects in `.leaselock/` at the client's root. The
     /// first time, and again once a month, it takes 700. Every process pays that cost if it starts

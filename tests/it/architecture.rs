@@ -292,7 +292,8 @@ fn only_records_know_their_json() {
 
 #[test]
 fn only_storage_writes() {
-    let allowed = ["src/storage/", "src/conditional_store.rs", "crates/io/"];
+    let clients = ["io/src/cloud/", "io/src/time/", "io/src/transport/", "io/src/backend/"];
+    let allowed = [&clients[..], &["src/storage/", "src/conditional_store.rs"]].concat();
     assert_eq!(offenders_in_library(&["put_opts", "PutMode", ".put("], &allowed), [""; 0]);
 }
 

@@ -120,7 +120,9 @@ fn finding_lines(finding: &Finding) -> String {
     };
     let Finding { check, seen, .. } = finding;
     let took = finding.took.as_secs_f64() * 1000.0;
-    let mut lines = wrapped(mark.sign, &format!("{check}: {seen} ({took:.1} ms)"));
+    // Join the number and its unit with a no-break space, but only while wrapping.
+    let lines = wrapped(mark.sign, &format!("{check}: {seen} ({took:.1}\u{a0}ms)"));
+    let mut lines: Vec<_> = lines.iter().map(|line| line.replace('\u{a0}', " ")).collect();
 
     if let Some(consequence) = finding.consequence {
         // Only a failed check proves that the consequence is real.

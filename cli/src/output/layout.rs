@@ -42,7 +42,7 @@ fn cut(mut line: String, columns: u16) -> String {
     line
 }
 
-/// Like [`cut`], but for a line that may end with a [`lock_summary`].
+/// Like [`cut`], but for a line that may end with a lock's summary.
 ///
 /// The summary ends with the time left, which is what a waiter most wants to know, so we shorten
 /// the holder's description instead.
@@ -79,7 +79,18 @@ pub(crate) fn fold(line: &str, indent: usize, width: usize) -> String {
         .word_separator(WordSeparator::AsciiSpace)
         .word_splitter(WordSplitter::NoHyphenation)
         .break_words(false);
-    textwrap::fill(line, options)
+
+    let mut lines = Vec::new();
+    for wrapped in textwrap::wrap(line, options) {
+        let text = wrapped.trim_start_matches(' ');
+        // Reduce the indent if that lets a long word fit.
+        let indent = wrapped.len() - text.len();
+        let available = width.checked_sub(text.width()).unwrap_or(indent);
+        if !text.is_empty() {
+            lines.push(" ".repeat(indent.min(available)) + text);
+        }
+    }
+    lines.join("\n")
 }
 
 /// Formats a complete [`Table`] for stdout. The first row is the heading.
@@ -141,8 +152,8 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
 
             if start + cell.width() > self.width {
                 lines.push(line);
-                let folded = fold(cell, 0, self.width.saturating_sub(CONTINUATION.len()));
-                lines.extend(folded.lines().map(|part| format!("{CONTINUATION}{part}")));
+                let folded = fold(&format!("{CONTINUATION}{cell}"), CONTINUATION.len(), self.width);
+                lines.extend(folded.lines().map(str::to_owned));
                 line = lines.pop().unwrap_or_default();
                 continue;
             }
@@ -180,7 +191,8 @@ mod tests {
     #[test]
     fn fold_breaks_at_spaces_and_splits_no_word() {
         assert_eq!(fold("note  one two three", 6, 13), "note  one two\n      three");
-        assert_eq!(fold("wider-than/a/line end", 4, 13), "wider-than/a/line\n    end");
+        assert_eq!(fold("lock  just/fits/in", 6, 13), "lock\n just/fits/in");
+        assert_eq!(fold("    wider-than/a/line end", 4, 13), "    wider-than/a/line\n    end");
     }
 
     #[test]
