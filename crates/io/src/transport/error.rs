@@ -92,7 +92,7 @@ pub enum RequestError {
     },
     /// The request was not applied, and never will be.
     NotApplied {
-        /// [`Unavailable`](ErrorKind::Unavailable) if the error is transient.
+        /// [`ErrorKind::Unavailable`] if the error is transient.
         kind: ErrorKind,
         /// What to tell the user.
         message: &'static str,
