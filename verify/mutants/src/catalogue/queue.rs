@@ -82,9 +82,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "ticket-loss-hidden-by-change",
         mistake: "a watcher misses the loss of the ticket just before another change",
-        caught_by: Rust(
-            "it",
-            "faults::ticket_holders::watch_of_a_lock_reports_the_loss_of_its_ticket",
+        caught_by: Unit(
+            "src/lib.rs",
+            "lease::state::watch::tests::\
+             loss_of_the_ticket_is_reported_even_together_with_another_change",
         ),
         edits: &[skip("src/lease/state/watch.rs", "«state.refresh()»;\n        self.seen =")],
     },
