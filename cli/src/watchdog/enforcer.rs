@@ -74,6 +74,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for a process after SIGKILL. One that survives this long is stuck in the kernel
 /// or runs as another user, and waiting for it could keep us from ever exiting.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
+/// How long a nested `leaselock` gets to release its lock once its unstoppable work has ended.
+const NESTED_RELEASE_TIME: Duration = Duration::from_secs(5);
 /// If a process stops within this time of being resumed, we assume that it's reacting to the pause,
 /// as `su` does, and resume it again. A longer time tolerates slower reactions, but also undoes
 /// more deliberate stops.
@@ -98,6 +100,8 @@ pub(crate) struct Enforcer {
     lease_deadline: Timestamp,
     phase: Phase,
     survivors: Survivors,
+    /// When we last saw a nested `leaselock` waiting for a process that can't be stopped.
+    nested_wait_seen_at: Option<Timestamp>,
     /// When the child was last sent SIGTERM.
     child_term_at: Option<Timestamp>,
     /// The processes that have already been sent SIGTERM.
@@ -187,6 +191,7 @@ impl Enforcer {
             lease_deadline: deadlines.first(),
             phase: Phase::Running,
             survivors: Survivors::Abandoned,
+            nested_wait_seen_at: None,
             child_term_at: None,
             term_sent_to: BTreeSet::new(),
             pending_term: None,
@@ -368,7 +373,7 @@ impl Enforcer {
 
         // A paused tree isn't killed at its deadline, because a renewal may still arrive.
         if self.is_ending() && self.deadlines.kill.reached(now) {
-            if !self.is_nested_run_waiting(now) {
+            if !self.poll_awaits_nested_run(now) {
                 self.tree.kill();
             }
             // Keep the time of the first SIGKILL, or `is_stuck` would never become true.
@@ -501,10 +506,17 @@ impl Enforcer {
 
     /// Whether a nested `leaselock` is keeping its lock for a process that can't be stopped.
     /// SIGKILL would end only its renewals, so we postpone that for as long as our own lease lasts.
-    fn is_nested_run_waiting(&self, now: Timestamp) -> bool {
-        self.survivors.are_to_be_awaited()
-            && !self.lease_deadline.reached(now)
-            && self.tree.has_unstoppable_nested_work()
+    ///
+    /// Once that process has ended, the nested run still needs a moment. SIGKILL just before its
+    /// release would leave its lock held until the lease expired.
+    fn poll_awaits_nested_run(&mut self, now: Timestamp) -> bool {
+        if !self.survivors.are_to_be_awaited() || self.lease_deadline.reached(now) {
+            return false;
+        }
+        if self.tree.has_unstoppable_nested_work() {
+            self.nested_wait_seen_at = Some(now);
+        }
+        self.nested_wait_seen_at.is_some_and(|seen| !seen.plus(NESTED_RELEASE_TIME).reached(now))
     }
 
     /// Returns whether to keep the lock for processes that have survived SIGKILL. A break,

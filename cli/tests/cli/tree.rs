@@ -292,9 +292,7 @@ fn inner_lock_is_held_until_an_unstoppable_step_ends() {
 
     fs::remove_file(sandbox.file("keep")).unwrap();
     assert_code(&run.output(), 143);
-    assert_eq!(sandbox.state("a"), "free");
-    // The inner watchdog is spared so that it can release, and the outer run doesn't wait for it.
-    wait_until("the inner release", || sandbox.state("b") == "free");
+    assert_eq!([sandbox.state("a"), sandbox.state("b")], ["free", "free"]);
 }
 
 #[test]
