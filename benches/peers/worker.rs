@@ -17,8 +17,8 @@ use crate::footprint::{Footprint, HeldBy};
 use crate::results::Figures;
 use crate::run::{Outcome, TTL};
 
-/// Must be longer than any command takes.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(180);
+/// Must be longer than any command takes. The longest is contention on GCS, which runs for 225 s.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(360);
 
 /// A message to a worker.
 #[derive(Debug, Serialize, Deserialize)]
