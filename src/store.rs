@@ -601,7 +601,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn last_seen_has_what_an_acquisition_has_read() {
+    async fn last_seen_has_what_an_acquisition_has_read_and_sends_nothing() {
         let objects = Arc::new(object_store::memory::InMemory::new());
         let process = async || Store::from_object_store(objects.clone()).open().await.unwrap();
         let payload = Payload::from_json_str("7").expect("is JSON");
@@ -612,7 +612,10 @@ mod tests {
 
         let _guard = store.lock("x").acquire().await.expect("is free");
 
+        let sent = store.requests_sent();
         assert_eq!(store.last_seen("x").expect("was read").payload, Some(payload));
+        assert!(store.last_seen("unread").is_none());
+        assert_eq!(store.requests_sent(), sent);
     }
 
     #[tokio::test]

@@ -34,7 +34,10 @@ async fn repeated_tries_take_over_among_1000_other_names_without_the_stores_cloc
     }
     world.bucket.reset();
     cycle(&store, "lock/0".to_owned()).await;
-    assert_eq!(world.bucket.counts().gets, 1, "the first of those names has left the cache");
+    assert_eq!(world.bucket.counts().gets, 1, "the first lock has left the cache");
+    world.bucket.reset();
+    pay(&store, "pay/0".to_owned()).await;
+    assert_eq!(world.bucket.counts().gets, 1, "the first key has left the cache");
     world.clock.pass(2 * TTL).await;
 
     let newcomer = world.process().await.lock("x").store_clock(false);
