@@ -13,7 +13,7 @@ use leaselock::diagnosis::{Diagnosis, Feature, Finding, Status, Support, Verdict
 use crate::args::{DoctorArgs, GlobalArgs};
 use crate::config::open;
 use crate::output::exit::CliError;
-use crate::output::layout::{self, DEFAULT_COLUMNS};
+use crate::output::layout::{self, CONTINUATION, DEFAULT_COLUMNS};
 use crate::output::{format, stdout};
 
 /// How long `--meet` waits for the other `doctor`, which may have to be started by hand.
@@ -122,7 +122,7 @@ fn finding_lines(finding: &Finding) -> String {
     let took = finding.took.as_secs_f64() * 1000.0;
     // Join the number and its unit with a no-break space, but only while wrapping.
     let lines = wrapped(mark.sign, &format!("{check}: {seen} ({took:.1}\u{a0}ms)"));
-    let mut lines: Vec<_> = lines.iter().map(|line| line.replace('\u{a0}', " ")).collect();
+    let mut lines: Vec<_> = lines.iter().map(|line| line.replace("\u{a0}ms)", " ms)")).collect();
 
     if let Some(consequence) = finding.consequence {
         // Only a failed check proves that the consequence is real.
@@ -153,7 +153,7 @@ fn feature_lines(support: &Support) -> String {
 /// Wraps `text` into lines, with `start` at the beginning of the first.
 fn wrapped(start: &str, text: &str) -> Vec<String> {
     let line = format!("{start} {}", format::printable(text));
-    layout::fold(&line, 4, DEFAULT_COLUMNS).lines().map(str::to_owned).collect()
+    layout::fold(&line, CONTINUATION.len(), DEFAULT_COLUMNS).lines().map(str::to_owned).collect()
 }
 
 /// The symbol at the start of a line, and its ANSI colour code.

@@ -11,7 +11,7 @@ use crate::output::screen;
 /// The width we assume for a file, a pipe, or a terminal that doesn't report its size.
 pub(crate) const DEFAULT_COLUMNS: usize = 80;
 /// The indent for continuation lines.
-const CONTINUATION: &str = "    ";
+pub(crate) const CONTINUATION: &str = "    ";
 /// The number of spaces between table columns.
 const GAP: usize = 2;
 /// The width that a table's other columns typically need. A single column may take up the rest of
