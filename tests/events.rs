@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{join_all, try_join_all};
+use futures::future::{join, join_all, try_join_all};
 use leaselock::quorum::Quorum;
 use leaselock::testing::FakeStore;
 use leaselock::{Break, Error, ErrorKind, LockGuard, TaskRuntime, block_on};
@@ -333,39 +333,60 @@ async fn cause_all_events(fake: &FakeStore) {
     fake.lose_lease("a").await.expect("is held");
 }
 
+/// Checks that a lease is renewed while a subscriber is blocked in an event whose target ends with
+/// `event`. On a thread of its own, `cause` installs the subscriber and causes that event.
+fn assert_renewed_while_blocked_in(event: &'static str, cause: fn(Dispatch, &FakeStore)) {
+    let (on_blocked, blocked) = mpsc::channel();
+    let gate = Arc::new(Mutex::new(()));
+    let closed = gate.lock().expect("locks");
+    let blocking = subscriber({
+        let gate = Arc::clone(&gate);
+        move |fields| {
+            if fields["target"].ends_with(event) {
+                let _ = on_blocked.send(thread::current().name().map(str::to_owned));
+                drop(gate.lock());
+            }
+        }
+    });
+    let fake = FakeStore::with_runtime(TaskRuntime::Dedicated).expect("starts");
+    let kept = block_on(fake.store().lock("kept").acquire()).expect("is free");
+
+    thread::scope(|scope| {
+        // Move the guard here, so that a panic opens the gate and lets the threads end.
+        let _closed = closed;
+        scope.spawn(|| cause(blocking, &fake));
+        let thread = blocked.recv_timeout(PATIENCE).expect(event);
+        assert_ne!(thread.as_deref(), Some("leaselock"), "{event}");
+
+        let mut watch = kept.watch();
+        scope.spawn(|| block_on(fake.advance(seconds(300))));
+        while watch.status().renewals < 20 {
+            assert!(block_on(watch.changed()).phase.is_held(), "{event}");
+        }
+    });
+    assert!(kept.is_held(), "{event}");
+}
+
 #[test]
 fn lease_is_renewed_while_the_subscriber_is_blocked() {
     for event in ["lost", "waiting", "acquired", "released"] {
-        let (on_blocked, blocked) = mpsc::channel();
-        let gate = Arc::new(Mutex::new(()));
-        let closed = gate.lock().unwrap();
-        let blocking = subscriber({
-            let gate = Arc::clone(&gate);
-            move |fields| {
-                if fields["target"].ends_with(event) {
-                    let _ = on_blocked.send(thread::current().name().map(str::to_owned));
-                    drop(gate.lock());
-                }
-            }
+        assert_renewed_while_blocked_in(event, |subscriber, fake| {
+            dispatcher::with_default(&subscriber, || block_on(cause_all_events(fake)));
         });
-        let fake = FakeStore::with_runtime(TaskRuntime::Dedicated).unwrap();
-        let kept = block_on(fake.store().lock("kept").acquire()).unwrap();
-
-        thread::scope(|scope| {
-            // Move the guard here, so that a panic opens the gate and lets the threads end.
-            let _closed = closed;
-            scope.spawn(|| {
-                dispatcher::with_default(&blocking, || block_on(cause_all_events(&fake)))
-            });
-            let thread = blocked.recv_timeout(PATIENCE).expect(event);
-            assert_ne!(thread.as_deref(), Some("leaselock"), "{event}");
-
-            let mut watch = kept.watch();
-            scope.spawn(|| block_on(fake.advance(seconds(300))));
-            while watch.status().renewals < 20 {
-                assert!(block_on(watch.changed()).phase.is_held(), "{event}");
-            }
-        });
-        assert!(kept.is_held(), "{event}");
     }
+}
+
+#[test]
+fn lease_is_renewed_while_the_subscriber_is_blocked_in_a_warning_about_another_store() {
+    assert_renewed_while_blocked_in("leaselock::outage", |subscriber, _| {
+        // The warning arises on the library's thread, which has only the global subscriber.
+        dispatcher::set_global_default(subscriber).unwrap();
+        let other = FakeStore::with_runtime(TaskRuntime::Dedicated).unwrap();
+        other.start_outage();
+
+        let (read, ()) =
+            block_on(join(other.store().lock("a").inspect(), other.advance(seconds(300))));
+
+        assert_eq!(read.unwrap_err().kind(), ErrorKind::Unavailable);
+    });
 }

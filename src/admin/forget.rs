@@ -3,6 +3,7 @@
 //! This is deliberately separate from breaking a lease. Stopping a hung run must never erase the
 //! result of a run that succeeded a moment earlier, and erasing a result must never stop a run.
 
+use leaselock_io::runtime::log_queue::log_later;
 use proto::lease::DEFAULT_REQUEST_TIMEOUT;
 use proto::machine::{MAX_CONFLICTS, Snapshot, too_many_conflicts};
 use proto::protocol::once;
@@ -106,7 +107,13 @@ pub(crate) async fn run(target: &LockTarget, request: Forget) -> Result<Forgotte
             let forgotten = Forgotten { done, attempts: current.attempts };
             let erased = once::forget(current, forgetting.clone(), store.clock.now().wall);
             if handle.save(&snapshot, &erased).await? {
-                tracing::warn!(key, by = forgetting.by, reason = forgetting.reason, "forgot a key");
+                log_later!(
+                    WARN,
+                    key = key.clone(),
+                    by = forgetting.by.clone(),
+                    reason = forgetting.reason.clone(),
+                    "forgot a key"
+                );
                 return Ok(forgotten);
             }
             aimed_at = Some((token, forgotten));

@@ -5,6 +5,7 @@
 //! reply, so it can be dropped at any time without abandoning a write. Dropping the handle tells
 //! the machine to undo anything that the acquisition wrote (hazards H2, H16).
 
+use leaselock_io::runtime::log_queue;
 use leaselock_io::runtime::tasks::Spawn;
 use proto::machine::{AcquireRequest, OpId};
 use proto::record::HolderEntry;
@@ -55,6 +56,7 @@ impl AcquireHandle {
     pub(crate) async fn reply(&mut self) -> Result<AcquireOutcome> {
         let reply = (&mut self.reply).await;
         self.pending = None;
+        log_queue::flush();
 
         // A shutdown may have released the lock while the guard sat in the channel. Return an error
         // rather than a guard that holds nothing.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::BoxStream;
 use leaselock_io::runtime::clock::{BootTime, ClockReading, WallTime, timeout};
-use leaselock_io::runtime::log_queue;
+use leaselock_io::runtime::log_queue::{self, displayed, log_later};
 use leaselock_io::runtime::tasks::Tasks;
 use leaselock_io::runtime::variables::Variables;
 use proto::lease::{DEFAULT_REQUEST_TIMEOUT, LeaseConfig};
@@ -317,7 +317,11 @@ impl Client {
         };
 
         if let Err(late) = timeout(&*self.store.clock, SHUTDOWN_TIMEOUT, flushed).await {
-            tracing::warn!(%late, "the store was shut down with writes in flight");
+            log_later!(
+                WARN,
+                late = displayed(late),
+                "the store was shut down with writes in flight"
+            );
         }
         report
     }
@@ -451,7 +455,12 @@ impl LockTarget {
             return self.acquire_after_read(options, wait, true).await;
         }
 
-        tracing::info!(election = %self.name, ?pause, "letting other candidates go first");
+        log_later!(
+            INFO,
+            election = displayed(&self.name),
+            pause = displayed(format_args!("{pause:?}")),
+            "letting other candidates go first"
+        );
         self.client.sleep_until(wait.clamp_to_deadline(now.boot.plus(pause))).await?;
         // A deadline that has passed would leave no time to take a free lock.
         let wait = if wait.is_over(clock.now().boot) { Wait::Try } else { wait };

@@ -14,6 +14,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use leaselock_io::runtime::clock::timeout;
+use leaselock_io::runtime::log_queue::{displayed, log_later};
 use leaselock_io::runtime::tasks::Spawn;
 use proto::machine::{Snapshot, Update, Wait};
 use proto::protocol::admission::queue::ListedTicket;
@@ -91,8 +92,12 @@ impl DeadIf {
 
             // The acquisition can still succeed by waiting, so just log a failure.
             if let Err(error) = self.remove_dead(record, waiter).await {
-                let lock: &str = record.name();
-                tracing::warn!(lock, %error, "cannot end the lease of a dead holder");
+                log_later!(
+                    WARN,
+                    lock = record.name().to_string(),
+                    error = displayed(&error),
+                    "cannot end the lease of a dead holder"
+                );
             }
         }
     }
@@ -148,7 +153,12 @@ impl DeadIf {
             if latest.record().is_some_and(|it| it.has_entry_under(ticket.id)) {
                 break;
             }
-            tracing::warn!(lock = %record.name(), waiter = %ticket.owner(), "the waiter is dead");
+            log_later!(
+                WARN,
+                lock = displayed(record.name()),
+                waiter = displayed(ticket.owner()),
+                "the waiter is dead"
+            );
             tickets::remove_vouched(record, ticket).await?;
         }
         Ok(())
@@ -171,8 +181,9 @@ impl DeadIf {
             // A truncated owner name could be mistaken for a different owner, whose death would say
             // nothing about this holder (hazard H54).
             if !may_be_declared_dead(entry) {
-                tracing::info!(
-                    lock,
+                log_later!(
+                    INFO,
+                    lock = lock.to_owned(),
                     "`dead_if` is not called: this holder cannot be declared dead, so its lease \
                      must expire"
                 );
@@ -182,7 +193,12 @@ impl DeadIf {
             // Act only on a "dead" answer within the timeout. If in doubt, leave the holder alone,
             // or two holders could work at once.
             if timeout(clock, ANSWER_TIMEOUT, self.is_dead(holder.clone())).await == Ok(true) {
-                tracing::warn!(lock, holder = %holder.owner, "the holder is dead");
+                log_later!(
+                    WARN,
+                    lock = lock.to_owned(),
+                    holder = displayed(&holder.owner),
+                    "the holder is dead"
+                );
                 force_release(record, holder, entry.ticket.clone(), waiter).await?;
                 was_any_dead = true;
             }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
+use leaselock_io::runtime::log_queue;
 use object_store::path::Path;
 use proto::lease::DEFAULT_REQUEST_TIMEOUT;
 use proto::protocol::admission::queue::{ListedTicket, Listing};
@@ -270,7 +271,7 @@ pub(super) fn stream_from_task<T: Send + 'static, F: Future<Output = ()> + Send 
         }
     });
 
-    stream::poll_fn(move |cx| receiver.poll_recv(cx)).boxed()
+    stream::poll_fn(move |cx| receiver.poll_recv(cx)).inspect(|_| log_queue::flush()).boxed()
 }
 
 /// Spawns a task that lists the selected records, and returns a stream of them mapped through

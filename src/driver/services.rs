@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use leaselock_io::runtime::log_queue;
 use leaselock_io::runtime::mutex::Mutex;
 use leaselock_io::runtime::tasks::Tasks;
 use proto::lease::LeaseConfig;
@@ -152,8 +153,10 @@ impl Services {
             // The caller may have stopped waiting.
             let _ = reply_to.send(work.await);
         });
+        let reply = reply.await;
+        log_queue::flush();
         // There's no reply if the work panicked, or the runtime shut down and dropped the task.
-        reply.await.unwrap_or_else(|_| Err(ended_early()))
+        reply.unwrap_or_else(|_| Err(ended_early()))
     }
 
     /// Like [`call`](Self::call), but for work that only reads and waits, possibly forever. The

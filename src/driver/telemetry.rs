@@ -5,8 +5,8 @@
 //! Tickets (places in a lock's queue) are leases too, but the program didn't ask for them, so they
 //! aren't counted as acquired locks.
 
-use leaselock_io::log_later;
 use leaselock_io::runtime::clock::ClockReading;
+use leaselock_io::runtime::log_queue::{displayed, log_later};
 use proto::machine::AcquireRequest;
 use proto::protocol::expiry::ExpiryRule;
 use proto::record::{Kind, Record};
@@ -47,7 +47,8 @@ pub(super) fn report_grant(request: &AcquireRequest, entry: HolderId, now: Clock
 pub(super) fn report_if_resized(lock: &str, request: &AcquireRequest, record: &Record) {
     let (expected, limit) = (request.access.limit, record.limit);
     if record.former_limits.contains(&expected) {
-        tracing::warn!(
+        log_later!(
+            WARN,
             target: "leaselock::resized",
             "the semaphore {lock:?} was resized, so its limit is {limit} and not {expected}"
         );
@@ -56,20 +57,26 @@ pub(super) fn report_if_resized(lock: &str, request: &AcquireRequest, record: &R
 
 /// Reports that we replaced a holder whose lease had expired. `rule` is how we proved the expiry.
 pub(super) fn report_takeover(name: &str, rule: ExpiryRule) {
-    log_later!(INFO, record = name, rule = rule.as_str(), "took over an expired lease");
+    log_later!(
+        INFO,
+        record = displayed(name),
+        rule = displayed(rule.as_str()),
+        "took over an expired lease"
+    );
     metrics::counter!("leaselock_takeovers_total", "rule" => rule.as_str()).increment(1);
 }
 
 /// Logs a release that the store didn't confirm. If the guard was dropped, this is the only sign of
 /// the problem.
 pub(super) fn report_unconfirmed_release(name: &str) {
-    log_later!(WARN, record = name, "the release is not confirmed");
+    log_later!(WARN, record = displayed(name), "the release is not confirmed");
 }
 
 /// Logs why the store refused a release. No API call returns this error, so the CLI and the Node.js
 /// package print it from the log. Both depend on the target name.
 pub(super) fn report_refused_release(lock: &str, error: &Error) {
-    tracing::warn!(
+    log_later!(
+        WARN,
         target: "leaselock::release",
         "{lock}: the store refused the release, so waiters are blocked until the lease expires: \
          {error:#}"

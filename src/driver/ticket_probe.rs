@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
-use leaselock_io::log_later;
 use leaselock_io::runtime::clock::{BootTime, ClockReading};
+use leaselock_io::runtime::log_queue::{displayed, log_later};
 use object_store::path::Path;
 use proto::lease::RENEWALS_PER_TTL;
 use proto::machine::{Snapshot, TicketLiveness, Update};
@@ -124,8 +124,8 @@ impl TicketProbe<'_> {
             if record.replace(&snapshot, ended, update).await? {
                 log_later!(
                     INFO,
-                    lock = self.lock,
-                    ticket = record.name(),
+                    lock = displayed(self.lock),
+                    ticket = displayed(record.name()),
                     "ended an expired ticket"
                 );
                 // Don't delete the ticket yet, because an entry under a missing ticket counts as
@@ -188,9 +188,9 @@ impl TicketProbe<'_> {
         if snapshot.first_seen() == snapshot.last_seen() {
             log_later!(
                 WARN,
-                lock = self.lock,
-                key = key,
-                error = error,
+                lock = displayed(self.lock),
+                key = displayed(key),
+                error = displayed(error),
                 "a ticket's record is corrupt"
             );
         }

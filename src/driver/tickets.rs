@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use leaselock_io::log_later;
+use leaselock_io::runtime::log_queue::{displayed, log_later};
 use leaselock_io::runtime::tasks::Spawn;
 use proto::lease::{DEFAULT_REQUEST_TIMEOUT, LeaseOp, request_allowance};
 use proto::machine::{AcquireRequest, MAX_CONFLICTS, Role, Update, Wait, too_many_conflicts};
@@ -187,7 +187,7 @@ pub(super) async fn close(lock: &RecordHandle, ticket: &Ticket, deletes: bool) -
         if error.kind() != ErrorKind::Unavailable || retry_at >= deadline {
             log_later!(
                 WARN,
-                error = error,
+                error = displayed(&error),
                 "a ticket was not deleted, and delays waiters until it expires"
             );
             return false;
@@ -271,7 +271,11 @@ pub(crate) async fn remove_vouched(lock: &RecordHandle, ticket: &Ticket) -> Resu
 /// because the lock is already free, and repeating the operation would find nothing to do.
 pub(crate) async fn remove_with_entry(lock: &RecordHandle, ticket: &Ticket) {
     if let Err(error) = remove_vouched(lock, ticket).await {
-        tracing::warn!(%error, "a ticket was not deleted, and may delay waiters until it expires");
+        log_later!(
+            WARN,
+            error = displayed(&error),
+            "a ticket was not deleted, and may delay waiters until it expires"
+        );
     }
 }
 

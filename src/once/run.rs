@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
 use leaselock_io::runtime::clock::WallTime;
-use leaselock_io::runtime::log_queue;
 use proto::inspect::result_missing;
 use proto::lease::ReleaseOutcome;
 use proto::protocol::once::Completion;
@@ -134,7 +133,6 @@ impl Run {
             Ok(recording) => recording,
             Err(error) => Recording { outcome: Err(error), loss: None },
         };
-        log_queue::flush();
 
         // `ResultMissing` implies that the success was recorded, so it must not mask another error.
         if outcome.is_ok()

@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use leaselock_io::runtime::clock::{ClockReading, WallTime};
+use leaselock_io::runtime::log_queue::log_later;
 use leaselock_io::runtime::mutex::Mutex;
 use proto::lease::{LossReason, lost};
 use proto::machine::{Snapshot, Update, Wait};
@@ -125,10 +126,15 @@ impl Warnings {
         if may_pass && !self.has_warned_of_delay {
             self.has_warned_of_delay = true;
             let cause = error.without_hint();
-            tracing::warn!(target: "leaselock::outage", "{key}: the success is not recorded yet: {cause}");
+            log_later!(
+                WARN,
+                target: "leaselock::outage",
+                "{key}: the success is not recorded yet: {cause}"
+            );
         } else if !may_pass && !self.has_warned_of_refusal {
             self.has_warned_of_refusal = true;
-            tracing::warn!(
+            log_later!(
+                WARN,
                 target: "leaselock::unrecorded",
                 "{key}: the success is not recorded yet, and the work may run again unless this \
                  error is fixed now: {error:#}"

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures::future::{FutureExt, join_all, select_all};
 use leaselock_io::runtime::clock::{BootTime, timeout};
+use leaselock_io::runtime::log_queue;
 use proto::machine::Wait;
 use proto::types::backoff::{Backoff, POLLING, RETRYING};
 use proto::types::error::{Error, ErrorKind, Result, ended_early};
@@ -48,7 +49,9 @@ pub(super) async fn acquire(
         };
         let _ = reply.send(acquired.map(|guard| Undelivered(Some(guard))));
     });
-    let guard = result.await.map_err(|_| ended_early())??.0.take().ok_or_else(ended_early)?;
+    let result = result.await;
+    log_queue::flush();
+    let guard = result.map_err(|_| ended_early())??.0.take().ok_or_else(ended_early)?;
     guard.state.on_delivered();
     Ok(guard)
 }

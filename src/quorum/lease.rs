@@ -21,8 +21,8 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
-use leaselock_io::log_later;
 use leaselock_io::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
+use leaselock_io::runtime::log_queue::{displayed, log_later};
 use leaselock_io::runtime::mutex::Mutex;
 use leaselock_io::runtime::tasks::Spawn;
 use proto::lease::{
@@ -182,7 +182,7 @@ impl CompositeTask {
             if self.state.is_held() {
                 log_later!(
                     INFO,
-                    lock = self.state.name,
+                    lock = displayed(&self.state.name),
                     member = index,
                     "one more member joined the lease"
                 );

@@ -326,6 +326,19 @@ fn clocks_and_random_numbers_have_one_source() {
     assert_eq!(offenders_in_library(&random, &["crates/io/src/runtime/rng.rs"]), [""; 0]);
 }
 
+/// These folders run on the library's thread, where a subscriber that blocks would delay renewals.
+#[test]
+fn library_tasks_log_only_through_the_queue() {
+    let direct = ["tracing::error!", "tracing::warn!", "tracing::info!"];
+    let folders = ["admin", "driver", "fencing", "lease", "quorum", "storage"];
+    for folder in folders.map(|folder| format!("src/{folder}")) {
+        assert_eq!(offenders(&folder, &direct, &[]), [""; 0]);
+    }
+    for folder in ["crates/io/src", "crates/check/src", "crates/directory/src"] {
+        assert_eq!(offenders(folder, &direct, &[]), [""; 0]);
+    }
+}
+
 #[test]
 fn only_the_platform_and_what_windows_lacks_call_the_system() {
     let calls = ["rustix", "nix::unistd", "windows_sys", "std::os::", "net::unix"];

@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use leaselock_io::runtime::log_queue::{displayed, log_later};
 use proto::lease::DEFAULT_REQUEST_TIMEOUT;
 use proto::machine::{MAX_CONFLICTS, Snapshot, too_many_conflicts, unreadable};
 use proto::protocol::expiry::{Expiry, TicketStatuses, check_expiry, ticket};
@@ -193,7 +194,13 @@ impl<'a> BreakOperation<'a> {
                 }
             }
 
-            tracing::warn!(lock = %self.name, by, reason = reason.as_deref(), "broke a lease");
+            log_later!(
+                WARN,
+                lock = displayed(self.name),
+                by = by.clone(),
+                reason = reason.clone(),
+                "broke a lease"
+            );
             self.remove_tickets(&next, &progress.tickets).await;
             let Progress { targets, waiters, repaired, .. } = progress;
             let remaining = targets.iter().filter_map(|target| next.entry(target.id));

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::TryStreamExt;
+use leaselock_io::runtime::log_queue::{displayed, log_later};
 use leaselock_io::runtime::mutex::Mutex;
 use object_store::ObjectMeta;
 use object_store::path::Path;
@@ -146,7 +147,12 @@ impl Walk {
             // A legal hold, blob lease or policy may apply to just this object. Keep going, or no
             // run would ever reach the objects listed after it.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                tracing::info!(%key, %error, "an object was not pruned");
+                log_later!(
+                    INFO,
+                    key = displayed(key),
+                    error = displayed(&error),
+                    "an object was not pruned"
+                );
                 self.denials.lock().get_or_insert(Denials { first: error, count: 0 }).count += 1;
                 return Ok(());
             }

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use leaselock_io::log_later;
 use leaselock_io::runtime::clock::ClockReading;
+use leaselock_io::runtime::log_queue::{displayed, log_later};
 use proto::lease::{LossReason, ReleaseOutcome};
 use proto::machine::{Event, Grant, OpId, Reply};
 use proto::record::Kind;
@@ -95,7 +95,11 @@ impl LockedRecord<'_> {
             // Acquisitions keep retrying, so without this warning their callers would see no sign
             // of the outage. The machine reports each outage once.
             Event::Outage(error) => {
-                log_later!(WARN, error = error.message(), "the store is not responding: retrying");
+                log_later!(
+                    WARN,
+                    error = displayed(error.message()),
+                    "the store is not responding: retrying"
+                );
             }
             // Handled in `deliver_events`.
             Event::Reply(..) => {}

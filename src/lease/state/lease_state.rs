@@ -46,8 +46,8 @@ use std::sync::{Arc, OnceLock};
 use std::thread::ThreadId;
 use std::time::{Duration, SystemTime};
 
-use leaselock_io::log_later;
 use leaselock_io::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, WallTime};
+use leaselock_io::runtime::log_queue::{displayed, log_later};
 use leaselock_io::runtime::mutex::Mutex;
 use proto::lease::{LeaseConfig, LossReason};
 use proto::record::{Explanation, Kind, PendingBreak, SharedHistoryEntry};
@@ -536,7 +536,7 @@ impl LeaseState {
                 inner.overdue = Some(Box::new(Overdue::new(now)));
                 log_later!(
                     WARN,
-                    record = self.name,
+                    record = displayed(&self.name),
                     "the lease is overdue: it waits for a late renewal"
                 );
                 true
@@ -615,7 +615,7 @@ impl LeaseState {
         if is_at_risk {
             log_later!(
                 WARN,
-                record = self.name,
+                record = displayed(&self.name),
                 "the lease is at risk: no renewal was acknowledged"
             );
             metrics::counter!("leaselock_at_risk_total").increment(1);
@@ -1022,7 +1022,12 @@ impl LeaseState {
 
         // A quorum's member has no events, nor does a lease that is older than its listener.
         if inner.reported.is_none() && !inner.is_ticket {
-            log_later!(WARN, record = self.name, cause = reason, "the lease of a record is lost");
+            log_later!(
+                WARN,
+                record = displayed(&self.name),
+                cause = displayed(&reason),
+                "the lease of a record is lost"
+            );
         }
         inner.report_phase(now);
         metrics::counter!("leaselock_lost_total", "reason" => reason.as_str()).increment(1);

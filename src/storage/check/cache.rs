@@ -37,6 +37,7 @@ use leaselock_check::Dialect;
 use leaselock_io::backend::Backend;
 use leaselock_io::backend::version::{to_condition, version_of};
 use leaselock_io::runtime::clock::WallTime;
+use leaselock_io::runtime::log_queue::{displayed, log_later};
 use leaselock_io::transport::error::{OnAbsence, RequestError};
 use leaselock_io::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
 use object_store::path::Path;
@@ -405,7 +406,7 @@ async fn pause(transport: &Transport) {
 
 fn warn_of_unrecorded_result(transport: &Transport) {
     let folder = transport.scratch_folder();
-    tracing::warn!(%folder, "could not save the result of the store check");
+    log_later!(WARN, folder = displayed(&folder), "could not save the result of the store check");
 }
 
 /// Returns a one-line description of the location and server that `object` came from.

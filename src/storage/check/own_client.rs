@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use leaselock_check::Dialect;
 use leaselock_io::backend::version::{last_modified, to_condition, version_of};
+use leaselock_io::runtime::log_queue::{displayed, log_later};
 use leaselock_io::transport::error::RequestError;
 use leaselock_io::transport::{FetchedObject, Transport, uncached};
 use object_store::path::Path;
@@ -66,8 +67,13 @@ impl SavedRaces {
             && !error.is_precondition_failure()
         {
             let key = self.key(transport);
-            tracing::warn!(%key, ?error, "the store passed its check, but the result was not \
-                                          saved, so the next process repeats the whole check");
+            log_later!(
+                WARN,
+                key = displayed(&key),
+                error = displayed(format_args!("{error:?}")),
+                "the store passed its check, but the result was not saved, so the next process \
+                 repeats the whole check"
+            );
         }
     }
 
@@ -78,7 +84,8 @@ impl SavedRaces {
     ) -> Result<(), RequestError> {
         let old = self.read(transport).await?;
         if old.content == Content::Proof {
-            tracing::warn!(
+            log_later!(
+                WARN,
                 target: ALERT_TARGET,
                 "a client with the same name let two writers win, so every process repeats the whole \
                  check; once the client or the server is repaired, delete {}",
@@ -115,7 +122,8 @@ impl SavedRaces {
                 let _ = self.replace(transport, &old, text.clone(), dialect).await;
             }
         }
-        tracing::warn!(
+        log_later!(
+            WARN,
             target: ALERT_TARGET,
             "the store failed its check, but that could not be saved in {}, so other processes may \
              keep using it",

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::{StreamExt, future};
 use leaselock_io::backend::Backend;
+use leaselock_io::runtime::log_queue::log_later;
 use leaselock_io::transport::{FetchedObject, Transport};
 use object_store::ObjectMeta;
 use object_store::path::Path;
@@ -38,7 +39,8 @@ impl ReplicaWatch {
     /// Called with the `record` that a read of `key` returned.
     pub(in crate::storage) fn on_read(&self, key: &Path, record: &FetchedObject) {
         if is_replica(record) && !self.has_warned.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
+            log_later!(
+                WARN,
                 target: ALERT_TARGET,
                 "{key} is a replica from another bucket, which can mean {CONSEQUENCE}"
             );

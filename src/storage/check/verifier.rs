@@ -34,8 +34,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leaselock_check::{Depth, Failure};
-use leaselock_io::log_later;
 use leaselock_io::runtime::clock::BootTime;
+use leaselock_io::runtime::log_queue::{displayed, log_later};
 use leaselock_io::runtime::mutex::Mutex;
 use leaselock_io::transport::Transport;
 use proto::lease::DEFAULT_REQUEST_TIMEOUT;
@@ -327,7 +327,11 @@ impl Verifier {
             // Keep the old pass. Keep the claim too, so that other processes also wait out the
             // interval.
             Err(error) => {
-                log_later!(INFO, error = error, "the store check will be repeated later");
+                log_later!(
+                    INFO,
+                    error = displayed(&error),
+                    "the store check will be repeated later"
+                );
                 return Refresh::StillDue;
             }
         }
@@ -537,7 +541,8 @@ impl Verifier {
             Some(Entry::Proof(_) | Entry::Missing) | None => return,
         };
         if is_overdue {
-            tracing::warn!(
+            log_later!(
+                WARN,
                 target: ALERT_TARGET,
                 "the store was last checked over 90 days ago: if this warning recurs, no process \
                  lives long enough to repeat the check, so run `leaselock doctor` once"
@@ -630,7 +635,11 @@ impl Verifier {
                     Ok(Some(proof)) => self.results.lock().on_proof(KnownProof::Saved(proof)),
                     Ok(None) => {}
                     Err(error) => {
-                        tracing::warn!(%error, "could not remove the earlier check result")
+                        log_later!(
+                            WARN,
+                            error = displayed(&error),
+                            "could not remove the earlier check result"
+                        );
                     }
                 }
             }
@@ -658,7 +667,8 @@ impl Verifier {
         if cache::save_proof(transport, origin, &proof).await {
             self.results.lock().on_proof(KnownProof::Saved(proof));
         } else {
-            tracing::warn!(
+            log_later!(
+                WARN,
                 target: ALERT_TARGET,
                 "the store let two writers win, but that could not be saved in {}, so other \
                  processes may keep using it",
@@ -687,7 +697,7 @@ fn unread_cache_finding(error: Error) -> Finding {
 
 /// Logs the failure of a background check, since there's no caller to return `error` to.
 fn alert_failure(error: &Error) {
-    tracing::error!(target: ALERT_TARGET, "the store no longer passes its check: {error}");
+    log_later!(ERROR, target: ALERT_TARGET, "the store no longer passes its check: {error}");
 }
 
 /// Returns an error for the first failed or inconclusive step, if any.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use leaselock_io::backend::version::last_modified;
 use leaselock_io::runtime::clock;
+use leaselock_io::runtime::log_queue::{displayed, log_later};
 use leaselock_io::transport::Transport;
 use leaselock_io::transport::error::RequestError;
 use object_store::path::Path;
@@ -56,8 +57,9 @@ pub(super) async fn list(
     if let Ok(tickets) = clock::timeout(clock, usual, &mut tickets).await {
         return tickets;
     }
-    tracing::warn!(
-        %folder,
+    log_later!(
+        WARN,
+        folder = displayed(&folder),
         "listing the queue takes very long, so waiters may be served out of order; if the bucket has \
          versioning, the delete markers under this prefix can be the cause"
     );

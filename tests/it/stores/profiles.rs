@@ -3,14 +3,14 @@
 
 #![allow(clippy::disallowed_methods, reason = "the store's clock runs in real time")]
 
-use std::cell::RefCell;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
 use leaselock::once::Outcome;
 use leaselock::prune::{PruneOptions, PrunedKind};
 use leaselock::{Break, Error, LockGuard, ReleaseOutcome, Store, TaskRuntime};
+use leaselock_io::runtime::log_queue;
 use leaselock_test_support::bucket::{Bucket, Cloud};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{eventually, eventually_async};
@@ -19,6 +19,7 @@ use leaselock_test_support::proxy::{Entry, Fault, FaultProxy};
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::SHORT_TTL;
 use tracing::span::{Attributes, Id, Record};
+use tracing::subscriber::DefaultGuard;
 use tracing::{Event, Level, Metadata, Subscriber};
 
 /// Long enough that no renewal shows up in the request counts.
@@ -46,9 +47,9 @@ macro_rules! on_every_profile {
                 #[tokio::test]
                 $(#[$attribute])*
                 async fn $body() {
-                    collect_warnings();
+                    let warnings = Warnings::collect();
                     super::$body(&$cloud).await;
-                    assert_eq!(WARNINGS.take(), Vec::<String>::new());
+                    assert_eq!(warnings.take(), Vec::<String>::new());
                 }
             )*
         }
@@ -164,11 +165,11 @@ async fn old_records_are_listed_and_pruned(cloud: &CloudStore) {
 /// Without this test, the tests above could pass because no warnings are being collected at all.
 #[tokio::test]
 async fn warnings_of_the_library_are_collected() {
-    collect_warnings();
+    let warnings = Warnings::collect();
     let lock = CloudStore::in_memory(Cloud::S3).process(Check::No).await.lock("x");
     let _guard = lock.acquire().await.expect("acquires");
     lock.break_lease(Break::force().now()).await.expect("breaks");
-    assert!(WARNINGS.take().iter().any(|warning| warning.contains("broke a lease")));
+    assert!(warnings.take().iter().any(|warning| warning.contains("broke a lease")));
 }
 
 /// The proxy has to re-sign such a request.
@@ -291,20 +292,31 @@ impl CloudStore {
     }
 }
 
-thread_local! {
-    /// The warnings and errors logged on this thread. Each test has its own thread.
-    static WARNINGS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+/// The warnings and errors that arise on this thread. Each test has its own thread.
+struct Warnings {
+    lines: Arc<Mutex<Vec<String>>>,
+    _installed: DefaultGuard,
 }
 
-/// Installs the collector globally. A per-thread subscriber could miss an event that a test on
-/// another thread hit first, because `tracing` caches which events have no subscriber.
-fn collect_warnings() {
-    // This fails harmlessly if another test in this process has already installed it.
-    let _ = tracing::subscriber::set_global_default(WarningCollector);
-    WARNINGS.take();
+impl Warnings {
+    fn collect() -> Self {
+        // Without a global subscriber, we could miss an event that a test on another thread hit
+        // first, because `tracing` caches which events have no subscriber. This fails harmlessly if
+        // another test has already installed one.
+        let _ = tracing::subscriber::set_global_default(WarningCollector(Arc::default()));
+
+        let lines = Arc::default();
+        let installed = tracing::subscriber::set_default(WarningCollector(Arc::clone(&lines)));
+        Self { lines, _installed: installed }
+    }
+
+    fn take(&self) -> Vec<String> {
+        log_queue::flush();
+        std::mem::take(&mut self.lines.lock().expect("locks"))
+    }
 }
 
-struct WarningCollector;
+struct WarningCollector(Arc<Mutex<Vec<String>>>);
 
 impl Subscriber for WarningCollector {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
@@ -312,8 +324,7 @@ impl Subscriber for WarningCollector {
     }
 
     fn event(&self, event: &Event<'_>) {
-        // An exiting thread may already have dropped its list.
-        let _ = WARNINGS.try_with(|warnings| warnings.borrow_mut().push(format!("{event:?}")));
+        self.0.lock().expect("locks").push(format!("{event:?}"));
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {

@@ -5,14 +5,20 @@
 //! (hazard H31). Such code [pushes](push) its events here, and a thread that does nothing else
 //! emits them in order.
 //!
+//! Debug events bypass the queue. Queueing ours wouldn't help, because the HTTP client emits its
+//! own on the library's thread.
+//!
 //! A caller [flushes](flush) the queue before it emits an event of its own, which keeps the order,
-//! and after a release, because the program may exit next.
+//! and when a library task has replied to it, because the program may exit next.
 
 use std::collections::VecDeque;
+use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, Thread};
+
+use tracing::field::DisplayValue;
 
 use crate::runtime::mutex::Mutex;
 use crate::runtime::process_local::ProcessLocal;
@@ -77,18 +83,39 @@ fn start_thread() -> Option<Thread> {
     started.ok().map(|handle| handle.thread().clone())
 }
 
-/// Like `tracing::event!`, but through the queue. The fields' values must implement `Display`.
+/// Returns a field value for [`log_later!`], like `%value` in `tracing`'s macros.
+pub fn displayed(value: impl Display) -> DisplayValue<String> {
+    tracing::field::display(value.to_string())
+}
+
+/// Like `tracing::event!`, but through the queue, so the fields' values must be owned.
 #[macro_export]
 macro_rules! log_later {
-    ($level:ident, $($field:ident = $value:expr,)* $message:literal) => {
-        if tracing::event_enabled!(tracing::Level::$level) {
-            $(let $field = $value.to_string();)*
+    (
+        $level:ident,
+        target: $target:expr,
+        $($field:ident = $value:expr,)*
+        $format:literal $(, $argument:expr)*
+    ) => {
+        if tracing::event_enabled!(target: $target, tracing::Level::$level) {
+            let message = format!($format $(, $argument)*);
+            $(let $field = $value;)*
             let subscriber = tracing::dispatcher::get_default(tracing::Dispatch::clone);
             $crate::runtime::log_queue::push(move || {
                 tracing::dispatcher::with_default(&subscriber, || {
-                    tracing::event!(parent: None, tracing::Level::$level, $($field = %$field,)* $message);
+                    tracing::event!(
+                        target: $target,
+                        parent: None,
+                        tracing::Level::$level,
+                        $($field = $field,)*
+                        "{message}"
+                    );
                 });
             });
         }
     };
+    ($level:ident, $($rest:tt)*) => {
+        $crate::runtime::log_queue::log_later!($level, target: module_path!(), $($rest)*)
+    };
 }
+pub use log_later;

@@ -20,6 +20,7 @@ use proto::types::time::micros;
 use crate::runtime::clock::BootTime;
 #[cfg(any(test, feature = "__http", feature = "__internals"))]
 use crate::runtime::clock::WallTime;
+use crate::runtime::log_queue::log_later;
 use crate::runtime::mutex::Mutex;
 
 /// The resolution of the `Date` and `Last-Modified` headers.
@@ -100,7 +101,8 @@ impl DateMonitor {
             } else {
                 // Warn only when we stop trusting the clock, not on every contradictory response.
                 if state.is_trusted(now) {
-                    tracing::warn!(
+                    log_later!(
+                        WARN,
                         apart_us = common.low - common.high,
                         "the store's dates contradict each other: ignoring its clock for an hour, \
                          so takeovers are slower, retention periods do not end, and nothing is \

@@ -12,6 +12,7 @@ use proto::types::error::{Error, Result};
 use proto::types::rng::Randomness;
 
 use crate::runtime::clock::{BootTime, Clock};
+use crate::runtime::log_queue::log_later;
 
 /// How long to keep retrying. An acquisition without a timeout tolerates an outage of the same
 /// length.
@@ -89,7 +90,12 @@ impl Attempts<'_> {
         if self.failures == FAILURES_BEFORE_WARNING {
             let has_warned = self.retrier.has_warned.swap(true, Ordering::Relaxed);
             if !has_warned {
-                tracing::warn!(target: "leaselock::outage", "retrying for up to {MAX_OUTAGE:?}: {}", error.without_hint());
+                log_later!(
+                    WARN,
+                    target: "leaselock::outage",
+                    "retrying for up to {MAX_OUTAGE:?}: {}",
+                    error.without_hint()
+                );
             }
         }
         Ok(now.plus(self.backoff.next_delay()))

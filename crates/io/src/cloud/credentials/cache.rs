@@ -23,6 +23,7 @@ use crate::cloud::credentials::{Expiry, Fetched, Source};
 use crate::config::credentials::RefreshReason;
 use crate::config::redact::redact;
 use crate::runtime::clock::{BootTime, Clock, ClockReading, timeout};
+use crate::runtime::log_queue::{displayed, log_later};
 use crate::runtime::mutex::Mutex;
 
 /// The timeout for one call to the source. It's long because some sources are programs that prompt
@@ -213,7 +214,11 @@ impl<C: PartialEq> Fetcher<C> {
 
             if self.state.lock().last.is_some() {
                 let reason = error.without_hint();
-                tracing::warn!(%reason, "could not refresh the credentials: using the cached ones");
+                log_later!(
+                    WARN,
+                    reason = displayed(&reason),
+                    "could not refresh the credentials: using the cached ones"
+                );
             }
             let retry_at = self.state.lock().on_failure(error, self.clock.now().boot);
             match retry_at {

@@ -38,6 +38,7 @@ use crate::cloud::http::options::CONNECT_TIMEOUT;
 use crate::cloud::http::{body, quoted_secrets};
 use crate::platform::{CONNECTION_REFUSED, UNKNOWN_HOST};
 use crate::runtime::clock::{Clock, TimedOut, timeout};
+use crate::runtime::log_queue::log_later;
 use crate::runtime::mutex::Mutex;
 use crate::runtime::variables::Variables;
 use crate::transport::hints;
@@ -321,7 +322,11 @@ impl CredentialClient {
             let Ok(Some(result)) = next else {
                 if !has_warned {
                     let host = request.uri().host().unwrap_or_default();
-                    tracing::warn!(target: "leaselock::outage", "still waiting for the credential service {host}");
+                    log_later!(
+                        WARN,
+                        target: "leaselock::outage",
+                        "still waiting for the credential service {host}"
+                    );
                     has_warned = true;
                 }
                 in_flight.push(exchange(client, request.clone()));

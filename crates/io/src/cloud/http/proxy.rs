@@ -11,6 +11,7 @@ use hyper_util::client::proxy::matcher::Matcher;
 use proto::types::error::{Error, ErrorKind, Result};
 use url::Url;
 
+use crate::runtime::log_queue::log_later;
 use crate::runtime::variables::Variables;
 
 pub(super) const HINT: &str = "write it as http://USER:PASSWORD@HOST:PORT, and percent-encode special \
@@ -87,7 +88,7 @@ pub(super) fn proxy_for(variables: &Variables, uri: &Uri) -> Result<Option<Strin
         return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(HINT));
     }
     if !HAS_WARNED.swap(true, Ordering::Relaxed) {
-        tracing::warn!(target: "leaselock::proxy", "{message}, and is ignored");
+        log_later!(WARN, target: "leaselock::proxy", "{message}, and is ignored");
     }
     Ok(None)
 }
