@@ -21,7 +21,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use crate::cloud::aws::profile_secrets;
-use crate::cloud::aws::profile_syntax::{self, Quoting, Section, without_comment};
+use crate::cloud::aws::profile_syntax::{self, ProfileFile, Quoting, Section, without_comment};
 use crate::cloud::http::quoted_secrets;
 use crate::config::{paths, text_file};
 use crate::runtime::variables::Variables;
@@ -119,7 +119,7 @@ impl ProfileChoice {
         let mut profile = Profile {
             name: name.to_owned(),
             config: section(&config_file, "profile", name),
-            credentials: titled(credentials, name),
+            credentials: credentials.last_section(|title| title == name),
             services: None,
             sso_session: None,
             variables: self.variables.clone(),
@@ -142,10 +142,8 @@ impl ProfileChoice {
         let mut secrets = Vec::new();
         for path in [&self.config_file, &self.credentials_file] {
             // A malformed file can be skipped, because its error doesn't quote any content.
-            for (_, section) in read(path.as_deref()).unwrap_or_default() {
-                for (key, value) in &section {
-                    secrets.extend(profile_secrets::in_value(key, value));
-                }
+            for (key, value) in read(path.as_deref()).unwrap_or_default().entries() {
+                secrets.extend(profile_secrets::in_value(key, value));
             }
         }
         quoted_secrets::hide(&secrets, message)
@@ -286,7 +284,8 @@ pub(super) fn boto_keys(variables: &Variables) -> Result<Option<Section>, String
         None => vec!["/etc/boto.cfg", "~/.boto"],
     };
     for file in files {
-        let keys = titled(read(expanded(variables, file).as_deref())?, "Credentials");
+        let file = read(expanded(variables, file).as_deref())?;
+        let keys = file.last_section(|title| title == "Credentials");
         if keys.as_ref().is_some_and(|keys| keys.contains_key("aws_access_key_id")) {
             return Ok(keys);
         }
@@ -327,8 +326,8 @@ fn file_path(variables: &Variables, name: &str, default: &str) -> Result<Option<
 }
 
 /// Reads and parses a file. Like the AWS tools, treats an unreadable file as empty.
-fn read(path: Option<&Path>) -> Result<Vec<(String, Section)>, String> {
-    let Some(path) = path else { return Ok(Vec::new()) };
+fn read(path: Option<&Path>) -> Result<ProfileFile, String> {
+    let Some(path) = path else { return Ok(ProfileFile::default()) };
     let bytes =
         fs::File::open(path).and_then(|file| text_file::read_unvalidated(file, MAX_FILE_SIZE));
     let bytes = match bytes {
@@ -336,24 +335,18 @@ fn read(path: Option<&Path>) -> Result<Vec<(String, Section)>, String> {
         Err(error) if error.kind() == ErrorKind::FileTooLarge => {
             return Err(format!("the file {} cannot be read: {error}", path.display()));
         }
-        Err(_) => return Ok(Vec::new()),
+        Err(_) => return Ok(ProfileFile::default()),
     };
     // A letter in another encoding does no harm in a comment, or in a profile that we don't use.
-    profile_syntax::sections(&String::from_utf8_lossy(&bytes)).map_err(|malformed| {
+    profile_syntax::parse(&String::from_utf8_lossy(&bytes)).map_err(|malformed| {
         format!("{} is malformed: line {} {}", path.display(), malformed.line, malformed.fault)
     })
-}
-
-/// Returns the section with exactly this title.
-fn titled(file: Vec<(String, Section)>, title: &str) -> Option<Section> {
-    let (_, section) = file.into_iter().find(|(other, _)| other == title)?;
-    Some(section)
 }
 
 /// Returns the section `[KIND NAME]` of the `config` file. A name that contains spaces is quoted.
 /// If the section appears under several spellings, such as `[default]` and `[profile default]`,
 /// only the last one is used.
-fn section(file: &[(String, Section)], kind: &str, name: &str) -> Option<Section> {
+fn section(file: &ProfileFile, kind: &str, name: &str) -> Option<Section> {
     let is_wanted = |title: &str| {
         if title == "default" {
             return kind == "profile" && name == "default";
@@ -362,8 +355,7 @@ fn section(file: &[(String, Section)], kind: &str, name: &str) -> Option<Section
         let words = profile_syntax::words(title, Quoting::Posix).unwrap_or_default();
         title.starts_with(kind) && words.len() == 2 && words[1] == name
     };
-    let (_, section) = file.iter().rfind(|(title, _)| is_wanted(title))?;
-    Some(section.clone())
+    file.last_section(is_wanted)
 }
 
 fn value_in<'a>(section: Option<&'a Section>, key: &str) -> Option<&'a str> {

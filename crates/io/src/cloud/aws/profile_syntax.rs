@@ -27,8 +27,32 @@ pub(super) struct Malformed {
     pub(super) fault: &'static str,
 }
 
-/// Parses a file into `(title, section)` pairs, in order of appearance.
-pub(super) fn sections(text: &str) -> Result<Vec<(String, Section)>, Malformed> {
+/// A parsed file.
+#[derive(Debug, Default)]
+pub(super) struct ProfileFile {
+    /// The section [`INHERITED`]. Copying it into every other section would take quadratic memory.
+    inherited: Section,
+    /// The other sections with their titles, in order of appearance.
+    sections: Vec<(String, Section)>,
+}
+
+impl ProfileFile {
+    /// Returns the last section whose title `is_wanted`, including the keys that it inherits.
+    pub(super) fn last_section(&self, is_wanted: impl Fn(&str) -> bool) -> Option<Section> {
+        let (_, own) = self.sections.iter().rfind(|(title, _)| is_wanted(title))?;
+        let mut section = self.inherited.clone();
+        section.extend(own.clone());
+        Some(section)
+    }
+
+    /// Returns every key in the file, with its value.
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.inherited.iter().chain(self.sections.iter().flat_map(|(_, section)| section))
+    }
+}
+
+/// Parses the text of a file.
+pub(super) fn parse(text: &str) -> Result<ProfileFile, Malformed> {
     let mut sections = vec![(INHERITED.to_owned(), Section::new())];
     let mut positions = BTreeMap::from([(INHERITED.to_owned(), 0)]);
     let mut current: Option<usize> = None;
@@ -85,12 +109,7 @@ pub(super) fn sections(text: &str) -> Result<Vec<(String, Section)>, Malformed> 
     }
 
     let (_, inherited) = sections.remove(0);
-    for (_, section) in &mut sections {
-        for (key, value) in &inherited {
-            section.entry(key.clone()).or_insert_with(|| value.clone());
-        }
-    }
-    Ok(sections)
+    Ok(ProfileFile { inherited, sections })
 }
 
 /// Returns what is wrong with a line that can't be parsed, which is `visible_fault` unless the line
@@ -203,9 +222,22 @@ mod tests {
             ("[a]\rsecret", 2, "neither"),
             ("[a]\ns3 =\n  key: 1", 3, "has no ="),
         ] {
-            let malformed = sections(text).unwrap_err();
+            let malformed = parse(text).unwrap_err();
             assert!(malformed.line == line && malformed.fault.contains(fault), "{malformed:?}");
         }
+    }
+
+    #[test]
+    fn many_inherited_keys_are_stored_once_for_many_sections() {
+        let keys = (0..3000).map(|number| format!("key{number} = inherited\n"));
+        let titles = (0..5000).map(|number| format!("[p{number}]\nkey0 = own\n"));
+        let text: String = ["[DEFAULT]\n".to_owned()].into_iter().chain(keys).chain(titles).collect();
+
+        let file = parse(&text).unwrap();
+
+        assert_eq!(file.entries().count(), 3000 + 5000);
+        let section = file.last_section(|title| title == "p17").unwrap();
+        assert_eq!([&section["key0"], &section["key2999"]], ["own", "inherited"]);
     }
 
     #[test]
