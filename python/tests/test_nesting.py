@@ -183,6 +183,14 @@ def test_permits_are_refused_if_they_exceed_the_limit_with_those_of_the_caller(s
     within_patience(work)
 
 
+def test_block_of_a_quorum_is_refused_a_member_that_the_quorum_does_not_hold_yet():
+    stores = [leaselock.open("memory:///") for _ in range(3)]
+    rival = stores[2].lock(NAME).acquire()
+    with leaselock.Quorum(stores).lock(NAME), pytest.raises(leaselock.Deadlock):
+        stores[2].lock(NAME).acquire()
+    rival.release()
+
+
 def test_call_that_can_end_keeps_its_answer(store):
     with store.lock(NAME), store.once("key").start() as run:
         assert store.lock(NAME).try_acquire() is None

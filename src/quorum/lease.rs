@@ -29,13 +29,13 @@ use proto::lease::{
     LeaseOp, LossReason, RENEWALS_PER_TTL, ReleaseKind, ReleaseOutcome, lost, until_renewal,
 };
 use proto::protocol::expiry::holder_validity;
-use proto::record::Explanation;
+use proto::record::{Explanation, Kind};
 use proto::types::error::{Error, ErrorKind, Result};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::lease::events::End;
 use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard};
-use crate::lease::state::LeaseState;
+use crate::lease::state::{LeaseState, Occupancy};
 use crate::lock::lock_all::release_all;
 use crate::quorum::round::Round;
 use crate::quorum::vote::MemberReport;
@@ -68,6 +68,9 @@ pub(super) fn into_composite_guard(mut round: Round) -> Result<LockGuard, Vec<Lo
         &context.config,
         clock,
     );
+    let occupancies =
+        context.members.iter().map(|member| Occupancy::new(&member.store, Kind::Lock, 1, 1));
+    let state = state.occupying_members(occupancies.collect());
     let state = Arc::new(state.with_members(context.majority, members));
 
     // Shutdowns don't wait for this task, because each store's shutdown releases its own member.

@@ -147,7 +147,7 @@ impl SelfDeadlock {
     pub(crate) async fn find(request: &AcquireRequest, held: &[HeldLock]) -> Option<Self> {
         // Fast path, taken by nearly all commands: if no outer lock has one of our names, there is
         // no need to read the record.
-        if !request.names().iter().any(|name| held.iter().any(|outer| outer.name == *name)) {
+        if !shares_a_name(request, held) {
             return None;
         }
 
@@ -167,6 +167,24 @@ impl SelfDeadlock {
         }
         // Prefer `Holder` to `Waiter`, because it makes the deadlock certain.
         deadlocks.into_iter().min_by_key(Self::blocker)
+    }
+
+    /// Resolves once an outer command holds the lock that `request` is waiting for. That can happen
+    /// after the wait began, because a quorum keeps trying to acquire its missing members.
+    pub(crate) async fn wait_for_holder(request: &AcquireRequest, held: &[HeldLock]) -> Self {
+        const INTERVAL: Duration = Duration::from_secs(5);
+
+        if !shares_a_name(request, held) {
+            return pending().await;
+        }
+        loop {
+            clock::sleep(INTERVAL).await;
+            if let Some(deadlock) = Self::find(request, held).await
+                && deadlock.blocker == Blocker::Holder
+            {
+                return deadlock;
+            }
+        }
     }
 
     pub(crate) fn blocker(&self) -> Blocker {
@@ -189,6 +207,10 @@ impl SelfDeadlock {
             Blocker::Waiter => format!("possible deadlock: a waiter for {name} waits for {outer}"),
         }
     }
+}
+
+fn shares_a_name(request: &AcquireRequest, held: &[HeldLock]) -> bool {
+    request.names().iter().any(|name| held.iter().any(|outer| outer.name == *name))
 }
 
 /// Returns the values of `variable` that outer commands passed to their children, nearest first.

@@ -133,8 +133,7 @@ async fn acquire_unless_deadlocked(
     // outer command, as a reader queues behind a writer.
     let held = nested::outer_locks();
     if let Some(deadlock) = SelfDeadlock::find(request, &held).await {
-        let hint = "remove one of the two calls, and let the other cover all the work";
-        let error = CliError::new(exit::USAGE, deadlock.message()).hint(hint);
+        let error = deadlock_error(&deadlock);
 
         // The work could never run, so "busy" would only make the caller retry forever or skip it
         // every time. Fail unless there is a stored result to return.
@@ -171,7 +170,19 @@ async fn acquire_unless_deadlocked(
         }
     }
     // The library reads `LEASELOCK_HELD` too, but would miss an outer command hidden by `sudo`.
-    Ok(Holding::new().inherited(held).scope(Box::pin(request.acquire(timeout))).await?)
+    let holding = Holding::new().inherited(held.clone());
+    tokio::select! {
+        biased;
+        outcome = holding.scope(Box::pin(request.acquire(timeout))) => Ok(outcome?),
+        deadlock = SelfDeadlock::wait_for_holder(request, &held), if timeout.is_none() => {
+            Err(deadlock_error(&deadlock))
+        }
+    }
+}
+
+fn deadlock_error(deadlock: &SelfDeadlock) -> CliError {
+    CliError::new(exit::USAGE, deadlock.message())
+        .hint("remove one of the two calls, and let the other cover all the work")
 }
 
 /// Releases any locks still held, undoes in-flight acquisitions, and deletes our tickets.

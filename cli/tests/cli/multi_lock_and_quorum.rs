@@ -6,7 +6,7 @@ use std::process::Output;
 
 use leaselock_test_support::emulators::{Backend, TestUrl};
 use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL_ARG};
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -415,6 +415,34 @@ fn stores_of_different_kinds_make_a_majority() {
     let next = sites.start(&urls, &["--no-check"], &["true"]).output();
     assert_code(&next, 0);
     assert!(report(&next)["token"].as_u64().unwrap() > token);
+    assert!(!sites.file("ran").exists());
+}
+
+#[test]
+fn nested_wait_for_a_member_is_64_once_the_outer_quorum_has_acquired_it() {
+    let sites = Sites::new(3);
+    let at_last_store = |arguments: &[&str]| {
+        assert_code(&finish(leaselock(&sites.url(2), sites.files.path()).args(arguments)), 0);
+    };
+    at_last_store(&["acquire", "--ttl", "1h", "--handle", "rival.json", "lock"]);
+    let script = format!(
+        "'{}' --store '{}' run --fair --ttl {SHORT_TTL_ARG} lock -- touch ran &
+        echo $! > inner; wait $!",
+        env!("CARGO_BIN_EXE_leaselock"),
+        sites.url(2),
+    );
+    let outer = sites.start(&sites.urls(), &["--ttl", SHORT_TTL_ARG], &["sh", "-c", &script]);
+    let inner = pid_in(&sites.file("inner"));
+    wait_until("the inner call to wait", || sites.show(2)["waiters"][0].is_object());
+
+    // Freeze the inner call, so that the quorum wins the race for the member.
+    kill(inner, Signal::SIGSTOP).unwrap();
+    at_last_store(&["release", "--handle", "rival.json"]);
+    let token = |number: usize| sites.show(number)["holders"][0]["token"].clone();
+    wait_until("the quorum's repair", || token(2) == token(0));
+    kill(inner, Signal::SIGCONT).unwrap();
+
+    assert_code(&outer.output(), 64);
     assert!(!sites.file("ran").exists());
 }
 

@@ -94,6 +94,8 @@ pub(crate) struct LeaseState {
     pub(crate) failed_attempts: u32,
     /// `None` for a lease that has no entry of its own.
     pub(crate) occupancy: Option<Occupancy>,
+    /// For a composite lease, one for each store of its quorum.
+    member_occupancies: Box<[Occupancy]>,
     validity_source: ValiditySource,
     clock: Arc<dyn Clock>,
     inner: Watched<LeaseInner>,
@@ -213,6 +215,7 @@ impl LeaseState {
             previous: None,
             failed_attempts: 0,
             occupancy: None,
+            member_occupancies: Box::default(),
             validity_source: ValiditySource::OwnRenewals,
             clock,
             inner: Watched::new(inner),
@@ -278,6 +281,12 @@ impl LeaseState {
     /// Records which store the lease is in, and how much of the lock it takes.
     pub(crate) fn occupying(self, occupancy: Occupancy) -> Self {
         Self { occupancy: Some(occupancy), ..self }
+    }
+
+    /// Records the stores of a composite lease's quorum. Include those where it has no member yet,
+    /// because a repair may acquire one at any time.
+    pub(crate) fn occupying_members(self, member_occupancies: Box<[Occupancy]>) -> Self {
+        Self { member_occupancies, ..self }
     }
 
     /// Backdates the start of the hold to `start`, from which the maximum hold is measured. By
@@ -1171,10 +1180,8 @@ impl LeaseState {
     /// Returns this lease's occupancy in `store`, if a request of `kind` for the same name there
     /// would compete with it.
     pub(crate) fn occupancy_against(&self, store: &RecordStore, kind: Kind) -> Option<Occupancy> {
-        if let Some(members) = self.members() {
-            return members.lock().live().iter().find_map(|it| it.occupancy_against(store, kind));
-        }
-        self.occupancy.as_ref().filter(|it| it.competes_with(store, kind)).cloned()
+        let mut occupancies = self.occupancy.iter().chain(&self.member_occupancies);
+        occupancies.find(|it| it.competes_with(store, kind)).cloned()
     }
 
     /// Appends the ids that records use for this lease, its ticket, and the members that were live

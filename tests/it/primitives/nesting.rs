@@ -156,6 +156,20 @@ async fn quorum_is_refused_if_the_caller_leaves_it_no_majority() {
     stores[0].lock(NAME).with(with_one_member).await.expect("both are held");
 }
 
+/// The quorum keeps trying to acquire its missing member, and could get it before the work does.
+#[tokio::test]
+async fn work_of_a_quorum_is_refused_a_member_that_the_quorum_does_not_hold_yet() {
+    let stores = [open().await, open().await, open().await];
+    let lock = Quorum::new(stores.clone()).expect("is odd").lock(NAME);
+    let _rival = stores[2].lock(NAME).acquire().await.expect("is free");
+
+    let work = async |_: &_| {
+        assert_deadlock(stores[2].lock(NAME).acquire()).await;
+        Ok::<_, Error>(())
+    };
+    lock.with(work).await.expect("two stores are free");
+}
+
 #[tokio::test]
 async fn waits_that_can_end_are_allowed() {
     let store = open().await;
