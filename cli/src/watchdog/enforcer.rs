@@ -32,13 +32,15 @@
 //! save its work.
 //!
 //! **Invariant.** From the SIGKILL deadline on, every process is stopped or killed. The tree can
-//! resume only if an acknowledged renewal moves the deadlines (hazard H41). There are two
+//! resume only if an acknowledged renewal moves the deadlines (hazard H41). There are three
 //! exceptions:
 //!
 //! - The watchdog of a nested `leaselock run` is resumed, so that it can free its own lock.
 //! - If our signals can't reach a process, we can only warn about it. After a signal from outside,
 //!   we also keep the lock for such a process, while it's in the child's session and the lease
 //!   lasts.
+//! - While a nested run keeps its lock for such a process, and our lease lasts, we postpone
+//!   SIGKILL. See [`Enforcer::kill_tree`].
 //!
 //! With `--on-lost warn` (`policy.stops_child()` is false), the deadlines are never reached.
 
@@ -100,8 +102,7 @@ pub(crate) struct Enforcer {
     lease_deadline: Timestamp,
     phase: Phase,
     survivors: Survivors,
-    /// When we last saw a nested `leaselock` waiting for a process that can't be stopped.
-    nested_wait_seen_at: Option<Timestamp>,
+    nested_wait: Option<NestedWait>,
     /// When the child was last sent SIGTERM.
     child_term_at: Option<Timestamp>,
     /// The processes that have already been sent SIGTERM.
@@ -128,7 +129,7 @@ enum Phase {
     },
     /// The tree is being terminated. A successful renewal no longer changes that.
     Ending,
-    /// We have sent SIGKILL, and keep resending it until the tree is empty.
+    /// SIGKILL is due. We keep sending it until the tree is empty, unless we have to postpone it.
     Killed {
         since: Timestamp,
     },
@@ -153,6 +154,15 @@ impl Survivors {
     fn are_to_be_awaited(self) -> bool {
         matches!(self, Self::ToBeAwaited | Self::Awaited)
     }
+}
+
+/// Our latest sighting of a nested `leaselock` that waits for a process that can't be stopped.
+#[derive(Debug)]
+struct NestedWait {
+    seen_at: Timestamp,
+    /// The supervisors of the nested runs at that time. We couldn't recognise one later, because
+    /// its watchdog may exit before it has released its lock.
+    supervisors: BTreeSet<ProcessIdentity>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -191,7 +201,7 @@ impl Enforcer {
             lease_deadline: deadlines.first(),
             phase: Phase::Running,
             survivors: Survivors::Abandoned,
-            nested_wait_seen_at: None,
+            nested_wait: None,
             child_term_at: None,
             term_sent_to: BTreeSet::new(),
             pending_term: None,
@@ -373,10 +383,8 @@ impl Enforcer {
 
         // A paused tree isn't killed at its deadline, because a renewal may still arrive.
         if self.is_ending() && self.deadlines.kill.reached(now) {
-            if !self.poll_awaits_nested_run(now) {
-                self.tree.kill();
-            }
-            // Keep the time of the first SIGKILL, or `is_stuck` would never become true.
+            self.kill_tree(now);
+            // Keep the time at which SIGKILL became due, or `is_stuck` would never become true.
             if self.phase == Phase::Ending {
                 self.phase = Phase::Killed { since: now };
             }
@@ -504,19 +512,24 @@ impl Enforcer {
         false
     }
 
-    /// Whether a nested `leaselock` is keeping its lock for a process that can't be stopped.
-    /// SIGKILL would end only its renewals, so we postpone that for as long as our own lease lasts.
+    /// Sends SIGKILL, unless a nested `leaselock` is keeping its lock for a process that can't be
+    /// stopped. SIGKILL would end only its renewals, so we wait for as long as our own lease lasts.
     ///
-    /// Once that process has ended, the nested run still needs a moment. SIGKILL just before its
-    /// release would leave its lock held until the lease expired.
-    fn poll_awaits_nested_run(&mut self, now: Timestamp) -> bool {
+    /// Once that process has ended, we kill the user's processes, but give the nested supervisors a
+    /// moment. SIGKILL just before a release would leave that lock held until its lease expired.
+    fn kill_tree(&mut self, now: Timestamp) {
         if !self.survivors.are_to_be_awaited() || self.lease_deadline.reached(now) {
-            return false;
+            self.tree.kill();
+        } else if self.tree.has_unstoppable_nested_work() {
+            let supervisors = self.tree.nested_supervisors();
+            self.nested_wait = Some(NestedWait { seen_at: now, supervisors });
+        } else if let Some(wait) = &self.nested_wait
+            && !wait.seen_at.plus(NESTED_RELEASE_TIME).reached(now)
+        {
+            self.tree.kill_all_but(&wait.supervisors);
+        } else {
+            self.tree.kill();
         }
-        if self.tree.has_unstoppable_nested_work() {
-            self.nested_wait_seen_at = Some(now);
-        }
-        self.nested_wait_seen_at.is_some_and(|seen| !seen.plus(NESTED_RELEASE_TIME).reached(now))
     }
 
     /// Returns whether to keep the lock for processes that have survived SIGKILL. A break,
@@ -559,10 +572,15 @@ impl Enforcer {
         let mut delay = Duration::from_millis(1);
         loop {
             self.step();
-            // Give up on a stuck tree, or we would never exit. Its work may continue, and so may a
-            // service's, so in both cases the lease must be left to expire.
-            if self.tree.poll_empty() || self.is_stuck() {
-                return self.tree.poll_empty() && !uses_a_service;
+            // A service's work may continue, in which case the lease must be left to expire.
+            if self.tree.poll_empty() {
+                return !uses_a_service;
+            }
+            // So may the work of a stuck tree. Give up on that, or we would never exit.
+            if self.is_stuck() {
+                // We may have postponed SIGKILL until now, for a nested run.
+                self.tree.kill();
+                return false;
             }
             clock::sleep(self.next_wakeup().min(delay)).await;
             delay = (delay * 2).min(RECHECK_INTERVAL);
@@ -575,7 +593,7 @@ impl Enforcer {
         matches!(self.phase, Phase::Ending | Phase::Killed { .. })
     }
 
-    /// Whether `STUCK_AFTER` has passed since the first SIGKILL, so that the survivors won't die of
+    /// Whether SIGKILL has been due for `STUCK_AFTER`. If it was sent, the survivors won't die of
     /// it.
     fn is_stuck(&self) -> bool {
         let Phase::Killed { since } = self.phase else { return false };
@@ -585,8 +603,8 @@ impl Enforcer {
     /// Whether the tree may run: it isn't paused, and SIGKILL isn't due.
     ///
     /// We resume the user's processes only if this is true, since they could otherwise overlap with
-    /// the next holder. Only `ProcessTree::kill` sends SIGCONT regardless, and only to nested
-    /// watchdogs, which do none of the user's work.
+    /// the next holder. Only `ProcessTree::kill_all_but` sends SIGCONT regardless, and only to the
+    /// watchdogs and supervisors of nested runs, which do none of the user's work.
     ///
     /// Checking the phase isn't enough. If this process was frozen, the phase can still be
     /// `Running` long after the deadline.

@@ -183,6 +183,14 @@ impl ProcessTree {
         self.work().iter().any(|process| !own.contains(&process.pid) && is_unstoppable(process.pid))
     }
 
+    /// Returns the supervisors of nested runs, which are the parents of their watchdogs.
+    pub(super) fn nested_supervisors(&self) -> BTreeSet<ProcessIdentity> {
+        let all = self.all();
+        let parents: BTreeSet<_> =
+            all.iter().filter(|it| it.is_watchdog()).map(|watchdog| watchdog.parent).collect();
+        all.iter().filter(|it| parents.contains(&it.pid)).map(ProcessInfo::identity).collect()
+    }
+
     /// Returns our own live children: the child, and any adopted orphans.
     pub(super) fn top_level(&self) -> Vec<ProcessInfo> {
         self.walk(|_| Descend::No)
@@ -241,30 +249,33 @@ impl ProcessTree {
     /// Kills every process that we can find. Call this repeatedly until the tree is empty. If the
     /// tree isn't visible, it reaches only the child's process group.
     pub(super) fn kill(&mut self) {
-        if !self.is_visible {
-            self.signal_group(Signal::SIGKILL);
-            return;
-        }
-
-        // Stop everything first, or a shell could react to its child's death by starting its next
-        // command. The lease is about to end, so don't wait for parents to stop.
-        self.stop_all(Timestamp::now());
-
-        // Spare nested watchdogs, and resume them. Each will find its supervisor dead, free its own
-        // lock and exit. If we killed it, that lock would stay held until its lease expired.
-        let (watchdogs, others): (Vec<_>, Vec<_>) =
-            self.all().into_iter().partition(ProcessInfo::is_watchdog);
-        for process in others {
-            let _ = process.signal(Signal::SIGKILL);
-        }
-        for watchdog in watchdogs {
-            let _ = watchdog.signal(Signal::SIGCONT);
+        if self.is_visible {
+            self.kill_all_but(&BTreeSet::new());
         }
 
         // If `/proc` hides a process, we find its children only once it has died and we adopt them.
         // Signalling the group may reach them now. Nested watchdogs are unaffected, because each
         // has its own group.
         self.signal_group(Signal::SIGKILL);
+    }
+
+    /// Kills the processes that `/proc` shows, except for nested watchdogs and `supervisors`.
+    pub(super) fn kill_all_but(&mut self, supervisors: &BTreeSet<ProcessIdentity>) {
+        // Stop everything first, or a shell could react to its child's death by starting its next
+        // command. The lease is about to end, so don't wait for parents to stop.
+        self.stop_all(Timestamp::now());
+
+        // Spare nested watchdogs, and resume them. One that finds its supervisor dead will free its
+        // own lock and exit. If we killed it, that lock would stay held until its lease expired.
+        let (spared, others): (Vec<_>, Vec<_>) = self.all().into_iter().partition(|process| {
+            process.is_watchdog() || supervisors.contains(&process.identity())
+        });
+        for process in others {
+            let _ = process.signal(Signal::SIGKILL);
+        }
+        for process in spared {
+            let _ = process.signal(Signal::SIGCONT);
+        }
     }
 
     /// Sends SIGSTOP to every running process. Until `wait_for_parents_until`, waits for each

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL, SHORT_TTL_ARG};
+use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL, SHORT_TTL_ARG, STALL};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -273,15 +273,55 @@ fn lock_is_held_after_a_signal_until_an_unstoppable_step_ends() {
     assert_eq!(waits_announced(&sandbox), 1);
 }
 
+/// Like [`terminate_during_foreign_step`], for a job that runs `before`, and then the script `inner`
+/// under the lock `b`. Returns once the outer run is waiting for the step.
+fn terminate_during_nested_step(sandbox: &Sandbox, before: &str, inner: &str) -> (Running, Pid) {
+    fs::write(sandbox.file("inner.sh"), inner).unwrap();
+    let leaselock = env!("CARGO_BIN_EXE_leaselock");
+    let script =
+        format!("{before}\n'{leaselock}' -q run --ttl=12s b -- sh inner.sh 2>/dev/null; true");
+    let started = terminate_during_foreign_step(sandbox, &[], &script);
+    wait_until("the outer wait", || waits_announced(sandbox) > 0);
+    started
+}
+
+#[test]
+#[ignore = "needs root"]
+fn inner_job_that_ignores_sigterm_is_killed_when_its_unstoppable_step_ends() {
+    let sandbox = Sandbox::new();
+    let pause = STALL.as_secs() + 1;
+    let inner = format!("trap '' TERM; {FOREIGN_STEP}; sleep {pause}; touch next");
+    let (run, _) = terminate_during_nested_step(&sandbox, "", &inner);
+
+    fs::remove_file(sandbox.file("keep")).unwrap();
+
+    assert_code(&run.output(), 143);
+    assert!(!sandbox.file("next").exists());
+    assert_eq!([sandbox.state("a"), sandbox.state("b")], ["free", "free"]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn crash_ends_the_postponement_of_sigkill_for_a_nested_run() {
+    let sandbox = Sandbox::new();
+    let ignore_sigterm =
+        "trap '' TERM; sleep 600 >/dev/null 2>&1 & echo $! > leftover; trap - TERM";
+    let (run, _) =
+        terminate_during_nested_step(&sandbox, ignore_sigterm, &format!("{FOREIGN_STEP}; true"));
+    let leftover = pid_in(&sandbox.file("leftover"));
+    assert!(lives(leftover));
+
+    run.signal(Signal::SIGKILL);
+
+    wait_until("the leftover's end", || !lives(leftover));
+    fs::remove_file(sandbox.file("keep")).unwrap();
+}
+
 #[test]
 #[ignore = "needs root"]
 fn inner_lock_is_held_until_an_unstoppable_step_ends() {
     let sandbox = Sandbox::new();
-    fs::write(sandbox.file("inner.sh"), format!("{FOREIGN_STEP}; true")).unwrap();
-    let leaselock = env!("CARGO_BIN_EXE_leaselock");
-    let script = format!("'{leaselock}' -q run --ttl=12s b -- sh inner.sh 2>/dev/null; true");
-    let (run, step) = terminate_during_foreign_step(&sandbox, &[], &script);
-    wait_until("the outer wait", || waits_announced(&sandbox) > 0);
+    let (run, step) = terminate_during_nested_step(&sandbox, "", &format!("{FOREIGN_STEP}; true"));
 
     for _ in 0..2 {
         let before = sandbox.record("b").text();
