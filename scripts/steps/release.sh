@@ -227,6 +227,18 @@ examples() {
         if target/debug/examples/report >/dev/full; then exit 1; fi
         target/debug/examples/report --no-wait 2>&1 | grep "ended as: failed"
     )
+    echo "-- report that is killed, and taken over by the next"
+    (
+        LEASELOCK_STORE=file://$(mktemp -d "$PWD/target/report.XXXXXX")
+        export LEASELOCK_STORE
+        exec 3< <(exec target/debug/examples/report --slow 2>&1)
+        slow=$!
+        read -r -u 3 _ # It has the lock.
+        busy=$(target/debug/examples/report --no-wait 2>&1 || true)
+        kill -KILL "$slow"
+        grep "no report" <<<"$busy"
+        target/debug/examples/report 2>&1 | grep "ended as: expired"
+    )
     target/debug/prometheus-example
     target/debug/examples/check_store
     target/debug/examples/counter
