@@ -327,9 +327,9 @@ def test_pause_that_has_run_out(site, has_job_run):
     pause, release = (["sh", "-c", command] for command, _ in commands_of(changed(transcript, "8h", "1s")))
     host = HostWithStubs(site)
     host.run(*pause)
-    wait_for("the end of the pause", lambda: host.state("etl") == "expired", every=1)
+    wait_for("the end of the pause", lambda: host.state("etl/nightly") == "expired", every=1)
     if has_job_run:
-        host.run(*shlex.split(f"{SCHEDULED} etl -- true"))
+        host.run(*shlex.split(f"{SCHEDULED} etl/nightly -- true"))
 
     expect(host.exit_code(pause), USAGE, "the next pause without a release")
     expect(host.exit_code(release) != 0, has_job_run, "whether the release reports a lost lock")

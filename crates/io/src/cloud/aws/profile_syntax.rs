@@ -231,7 +231,8 @@ mod tests {
     fn many_inherited_keys_are_stored_once_for_many_sections() {
         let keys = (0..3000).map(|number| format!("key{number} = inherited\n"));
         let titles = (0..5000).map(|number| format!("[p{number}]\nkey0 = own\n"));
-        let text: String = ["[DEFAULT]\n".to_owned()].into_iter().chain(keys).chain(titles).collect();
+        let text: String =
+            ["[DEFAULT]\n".to_owned()].into_iter().chain(keys).chain(titles).collect();
 
         let file = parse(&text).unwrap();
 
