@@ -22,12 +22,15 @@ use crate::listener::{Listener, Notifier, notifier};
 /// that no error or guard reports. The CLI prints them too.
 const CODES: [(&str, &str); 6] = [
     ("leaselock::store_check", "LEASELOCK_STORE_CHECK"),
-    ("leaselock::schedule", "LEASELOCK_SCHEDULE"),
+    ("leaselock::schedule", SCHEDULE),
     ("leaselock::resized", "LEASELOCK_RESIZED"),
     ("leaselock::release", "LEASELOCK_RELEASE"),
     ("leaselock::unrecorded", "LEASELOCK_UNRECORDED"),
     ("leaselock::proxy", "LEASELOCK_PROXY"),
 ];
+
+/// The code of the only warnings that are logged by the call they concern, and so on its thread.
+const SCHEDULE: &str = "LEASELOCK_SCHEDULE";
 
 thread_local! {
     /// Keeps this JavaScript thread's own subscriber installed, once it wants lock events.
@@ -171,11 +174,13 @@ impl Subscriber for Collector {
         let warning = Warning { message: format_event(event), code: code.to_owned() };
 
         let mut inboxes = inboxes();
-        if let Some(own) = inboxes.get_mut(&thread::current().id()) {
+        if code == SCHEDULE
+            && let Some(own) = inboxes.get_mut(&thread::current().id())
+        {
             own.deliver(warning);
         } else {
-            // We're on the library's thread, which serves every JavaScript thread. We can't tell
-            // which one the warning is for, so send it to all of them.
+            // The warning came through the library's log queue, which any thread may flush. We
+            // can't tell which JavaScript thread it's for, so send it to all of them.
             for inbox in inboxes.values_mut() {
                 inbox.deliver(warning.clone());
             }

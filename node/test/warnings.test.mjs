@@ -74,11 +74,7 @@ test("a call that would repeat the success of another schedule is refused", asyn
 });
 
 test("a warning of the library's own thread arrives without a further call", async (t) => {
-  let callIsWaiting;
-  const replica = createServer(async (_, response) => {
-    // Delay the response. If it were ready immediately, the call would finish on the worker's thread and warn only that
-    // thread.
-    await callIsWaiting;
+  const replica = createServer((_, response) => {
     const headers = { "x-amz-replication-status": "REPLICA", etag: '"1"', "last-modified": new Date().toUTCString() };
     response.writeHead(200, { ...headers, "x-amz-request-id": "1", "content-length": 2 }).end("{}");
   });
@@ -92,13 +88,11 @@ test("a warning of the library's own thread arrives without a further call", asy
 
   // Trigger the warning from a worker, so that this thread has no call in progress.
   const program = `
-    const { parentPort, workerData: { path, env } } = require("node:worker_threads");
+    const { workerData: { path, env } } = require("node:worker_threads");
     require(path).open("s3://bucket/locks", { env, check: false }).lock("a").inspect().catch(() => {});
-    setImmediate(() => parentPort.postMessage("waiting"));
   `;
   const path = createRequire(import.meta.url).resolve("leaselock");
   const worker = new Worker(program, { eval: true, workerData: { path, env } });
-  callIsWaiting = event(worker, "message");
   await event(worker, "exit");
 
   await until(() => warnings.length > 0);
