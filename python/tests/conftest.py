@@ -40,6 +40,7 @@ if sys.platform == "win32":
     collect_ignore = [
         "test_botocore.py",
         "test_cleanup.py",
+        "test_credential_files.py",
         "test_credentials.py",
         "test_decorator_order.py",
         "test_file_descriptors.py",
