@@ -22,13 +22,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::{join_all, pending};
-use leaselock::inspect::{HolderInfo, LockInfo, LockState, Mode};
+use leaselock::inspect::{HolderInfo, LockInfo, LockState, Mode, Owner};
 use leaselock::{HeldLock, Store, status};
 
 use crate::acquire::guard::Tokens;
 use crate::acquire::request::{AcquireRequest, LockMode, Records};
 use crate::clock;
 use crate::output::{exit, format};
+#[cfg(unix)]
+use crate::sys::procfs;
 
 /// The variable that lists the outer commands' locks, one `NAME=TOKEN` per line.
 pub(crate) const HELD: &str = "LEASELOCK_HELD";
@@ -181,6 +183,9 @@ impl SelfDeadlock {
             clock::sleep(INTERVAL).await;
             if let Some(deadlock) = Self::find(request, held).await
                 && deadlock.blocker == Blocker::Holder
+                // Here the token isn't proof. If the outer lock is in another store, the holders
+                // that come and go in this one may well reach the same number.
+                && deadlock.info.holders.iter().any(|holder| is_ancestor(&holder.owner))
             {
                 return deadlock;
             }
@@ -221,29 +226,15 @@ fn shares_a_name(request: &AcquireRequest, held: &[HeldLock]) -> bool {
 /// `leaselock run a -- env -i …`.
 #[cfg(unix)]
 fn values_from_ancestors(variable: &str) -> Vec<String> {
-    use nix::unistd::getppid;
-
-    use crate::sys::procfs::{self, ProcessInfo};
-
     let mut values = Vec::new();
-
-    // If `/proc` belongs to another pid namespace, our parent's pid refers to an unrelated process
-    // there. We would mistake its ancestors' locks for outer locks, and might refuse a wait that
-    // could succeed.
-    if !procfs::is_proc_of_this_namespace() {
-        return values;
-    }
-
     let prefix = format!("{variable}=");
-    let mut next = ProcessInfo::read(getppid().as_raw());
-    while let Some(process) = next {
-        next = ProcessInfo::read(process.parent);
-
+    let ancestors = procfs::ancestors();
+    for (process, parent) in ancestors.iter().zip(ancestors.iter().skip(1)) {
         // Only consider direct children of a watchdog, the `leaselock run` process that starts the
         // user's command. They got the variable from a command that is still our ancestor. Any
         // other process may have inherited it from a command that isn't waiting for us, so there
         // would be no deadlock. An unreadable environment counts as empty.
-        if !next.as_ref().is_some_and(ProcessInfo::is_watchdog) {
+        if !parent.is_watchdog() {
             continue;
         }
         let environment =
@@ -259,6 +250,18 @@ fn values_from_ancestors(variable: &str) -> Vec<String> {
 #[cfg(windows)]
 fn values_from_ancestors(_variable: &str) -> Vec<String> {
     Vec::new()
+}
+
+/// Returns whether `/proc` shows `owner` among this process's ancestors.
+#[cfg(unix)]
+fn is_ancestor(owner: &Owner) -> bool {
+    let is_owner = |process: &procfs::ProcessInfo| owner.pid == u32::try_from(process.pid).ok();
+    owner.host == leaselock::inspect::this_host() && procfs::ancestors().iter().any(is_owner)
+}
+
+#[cfg(windows)]
+fn is_ancestor(_owner: &Owner) -> bool {
+    false
 }
 
 /// Returns how the outer locks in `held` block `request` in the record `info`. Returns `None` if

@@ -13,11 +13,12 @@ use std::ffi::CStr;
 use std::fmt::Display;
 use std::fs;
 use std::io::Read;
+use std::iter;
 use std::sync::OnceLock;
 
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, getpid};
+use nix::unistd::{Pid, getpid, getppid};
 use procfs_core::FromRead;
 use procfs_core::process::Stat;
 
@@ -160,6 +161,16 @@ impl ProcessInfo {
         let start_time = Self::read(self.pid).map_or(UNKNOWN_START, |current| current.start_time);
         start_time == self.start_time
     }
+}
+
+/// Returns this process's ancestors, nearest first, as far as `/proc` shows them.
+pub(crate) fn ancestors() -> Vec<ProcessInfo> {
+    // In the `/proc` of another pid namespace, our parent's pid refers to an unrelated process.
+    if !is_proc_of_this_namespace() {
+        return Vec::new();
+    }
+    let parent = ProcessInfo::read(getppid().as_raw());
+    iter::successors(parent, |process| ProcessInfo::read(process.parent)).collect()
 }
 
 /// Returns whether `/proc` shows the pids of our own namespace, or false if it can't be read.

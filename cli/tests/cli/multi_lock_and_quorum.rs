@@ -447,6 +447,27 @@ fn nested_wait_for_a_member_is_64_once_the_outer_quorum_has_acquired_it() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn nested_wait_outlasts_a_later_holder_with_the_token_of_an_outer_lock_elsewhere() {
+    let site = Site::at(Backend::File);
+    let first = site.run(&["lock"], STAY);
+    site.stays();
+    let next_token = site.show("lock")["token"].as_u64().unwrap() + 1;
+    // The nested call looks for a deadlock every five seconds.
+    let second = site.run(&["--fair", "lock"], "sleep 7");
+    wait_until("the second holder to wait", || site.show("lock")["waiters"][0].is_object());
+    let mut nested = leaselock(site.url.as_str(), site.files.path());
+    nested.env("LEASELOCK_HELD", format!("lock={next_token}"));
+    let nested = Running::start(nested.args(["run", "--fair", "lock", "--", "true"]));
+    wait_until("the nested call to wait", || site.show("lock")["waiters"][1].is_object());
+
+    site.ends(first);
+
+    assert_eq!(report(&second.output())["token"], next_token);
+    assert_code(&nested.output(), 0);
+}
+
+#[test]
 fn directory_that_cannot_be_opened_is_78() {
     let sites = Sites::new(3);
     sites.destroy(1);
