@@ -390,3 +390,22 @@ fn lease_is_renewed_while_the_subscriber_is_blocked_in_a_warning_about_another_s
         assert_eq!(read.unwrap_err().kind(), ErrorKind::Unavailable);
     });
 }
+
+#[test]
+fn subscriber_can_read_the_lock_that_an_event_is_about() {
+    let fake = FakeStore::with_runtime(TaskRuntime::Dedicated).unwrap();
+    let (lock, (on_read, read)) = (fake.store().lock("a"), mpsc::channel());
+    let inspecting = subscriber({
+        let lock = lock.clone();
+        move |fields| {
+            if fields["target"].ends_with("released") {
+                let _ = on_read.send(block_on(lock.inspect()));
+            }
+        }
+    });
+
+    // Use another thread, so that a deadlock fails the test rather than hanging it.
+    thread::spawn(move || dispatcher::with_default(&inspecting, || block_on(lock.with(nothing))));
+
+    assert!(read.recv_timeout(PATIENCE).unwrap().unwrap().holders.is_empty());
+}

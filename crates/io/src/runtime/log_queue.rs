@@ -11,6 +11,7 @@
 //! A caller [flushes](flush) the queue before it emits an event of its own, which keeps the order,
 //! and when a library task has replied to it, because the program may exit next.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,6 +30,12 @@ use crate::runtime::tasks::THREAD_NAME;
 static UNFINISHED: AtomicUsize = AtomicUsize::new(0);
 
 static QUEUE: ProcessLocal<Queue> = ProcessLocal::new();
+
+thread_local! {
+    /// Whether this thread has the queue's turn. A subscriber may call the library, which would
+    /// otherwise wait for that turn forever.
+    static IS_FLUSHING: Cell<bool> = const { Cell::new(false) };
+}
 
 type Emit = Box<dyn FnOnce() + Send>;
 
@@ -57,11 +64,15 @@ pub fn push(emit: impl FnOnce() + Send + 'static) {
     }
 }
 
-/// Blocks until the queued events have been emitted. Does nothing on the library's own thread.
+/// Blocks until the queued events have been emitted. Does nothing on the library's own thread, or
+/// while this thread is emitting one of them.
 ///
 /// The caller must not hold the mutex of a record or a lease.
 pub fn flush() {
     if UNFINISHED.load(Ordering::SeqCst) == 0 || thread::current().name() == Some(THREAD_NAME) {
+        return;
+    }
+    if IS_FLUSHING.replace(true) {
         return;
     }
     let queue = QUEUE.get_or_init(Queue::default);
@@ -71,6 +82,7 @@ pub fn flush() {
         let _ = catch_unwind(AssertUnwindSafe(emit));
         UNFINISHED.fetch_sub(1, Ordering::SeqCst);
     }
+    IS_FLUSHING.set(false);
 }
 
 fn start_thread() -> Option<Thread> {
