@@ -337,6 +337,12 @@ def test_server_and_keys_are_those_of_boto3(situation, serve, home, export):
         ({}, "[default]\nlogin_session = arn:aws:iam::123456789012:user/me\n", "login_session"),
         ({}, f"[default]\n{ROLE}a\nsource_profile = default\nmfa_serial = 1\n", "mfa_serial"),
         ({}, f"[default]\n{ROLE}a\nsource_profile = default\n", "cycle"),
+        pytest.param(
+            {"AWS_PROFILE": "p0"},
+            "".join(f"[profile p{n}]\n{ROLE}a\nsource_profile = p{n + 1}\n" for n in range(1000)),
+            '"p16" .* source_profile',
+            id="long chain",
+        ),
     ],
 )
 def test_setting_that_cannot_be_followed_is_named(variables, config, named, serve, home, export):

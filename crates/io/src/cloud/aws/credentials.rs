@@ -50,6 +50,8 @@ pub(super) const CREDENTIAL_HELP: &str = "set AWS_ACCESS_KEY_ID and \
 /// The environment variables that configure a web identity.
 const WEB_IDENTITY_VARIABLES: [&str; 3] =
     ["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN", "AWS_ROLE_SESSION_NAME"];
+/// The most roles in a chain of `source_profile`. Each adds to the stack, and real chains have a few.
+const MAX_CHAINED_ROLES: usize = 16;
 /// How long to wait for an IMDSv2 token if falling back to IMDSv1 is allowed. Matches boto3.
 const OPTIONAL_TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -331,6 +333,11 @@ impl AwsSources {
         async move {
             if profile.has("mfa_serial") {
                 return Err(unsupported(profile, "mfa_serial"));
+            }
+            if visited.len() >= MAX_CHAINED_ROLES {
+                let problem =
+                    format!("makes a source_profile chain longer than {MAX_CHAINED_ROLES} roles");
+                return Err(fault(profile, &problem));
             }
             let caller = self.caller_of_role(profile, visited).await?;
             let caller =
