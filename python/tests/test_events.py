@@ -74,6 +74,7 @@ def test_loss_has_a_reason_even_if_the_records_already_have_such_an_attribute(fa
     assert (lost.lock_event, lost.levelname, lost.reason, lost.token) == ("lost", "WARNING", "broken", guard.token)
 
 
+@unix_only
 def test_loss_that_the_release_finds_is_no_warning(tmp_path, events):
     guard = leaselock.open(tmp_path.as_uri()).lock("found").acquire()
     leaselock.open(tmp_path.as_uri()).lock("found").break_lease(expect=guard.token, now=True)

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import leaselock
-from conftest import PATIENCE, eventually
+from conftest import PATIENCE, eventually, unix_only
 
 LOCKS = {
     "lock": lambda store: store.lock("x"),
@@ -70,6 +70,7 @@ def test_cancelled_work_keeps_its_lock_while_it_cleans_up(store):
     eventually("the lock is released", lambda: state_of(store) == ("free", ["interrupted"]))
 
 
+@unix_only
 def test_lock_of_a_thread_that_was_just_joined_is_released(tmp_path):
     """`join` returns a moment before the native thread ends, so repeat to meet that moment."""
     url = tmp_path.as_uri()
