@@ -83,7 +83,8 @@ impl Call {
         let (call, lock) = (self.clone(), lock.to_owned());
         log_queue::push(move || {
             let holder = holder.map(display);
-            call.emit(|span| info!(target: WAITING, parent: span, %lock, holder, "waiting"));
+            // Don't shorten this to `%lock`. After `parent:`, tracing 0.1.37 ignores that `%`.
+            call.emit(|span| info!(target: WAITING, parent: span, lock = %lock, holder, "waiting"));
         });
     }
 
@@ -99,7 +100,7 @@ impl Call {
         // The previous holder in this process may have a `released` in the queue.
         log_queue::flush();
         self.emit(
-            |span| info!(target: ACQUIRED, parent: span, %lock, token, waited_ms, "acquired"),
+            |span| info!(target: ACQUIRED, parent: span, lock = %lock, token, waited_ms, "acquired"),
         );
 
         let (call, lock) = (Some(self.clone()), Arc::clone(lock));
@@ -170,15 +171,15 @@ impl Drop for Hold {
                 End::Released | End::Detached if !call.wants_released => {}
                 End::Released | End::Detached => {
                     let detached = matches!(end, End::Detached).then_some(true);
-                    info!(target: RELEASED, parent: span, %lock, token, held_ms, detached, "released");
+                    info!(target: RELEASED, parent: span, lock = %lock, token, held_ms, detached, "released");
                 }
                 End::Lost(cause) => {
                     let reason = display(cause.as_str());
-                    warn!(target: LOST, parent: span, %lock, token, held_ms, reason, %cause, "the lease is lost");
+                    warn!(target: LOST, parent: span, lock = %lock, token, held_ms, reason, %cause, "the lease is lost");
                 }
                 End::FoundLost(cause) => {
                     let reason = display(cause.as_str());
-                    info!(target: LOST, parent: span, %lock, token, held_ms, reason, %cause, "the lease is lost");
+                    info!(target: LOST, parent: span, lock = %lock, token, held_ms, reason, %cause, "the lease is lost");
                 }
             });
         });
