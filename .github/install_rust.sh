@@ -5,6 +5,6 @@
 # All workflows use this version, so packages are built with the compiler that was tested.
 set -euo pipefail
 
-version=1.95.0
+version=1.100.1
 rustup toolchain install "$version" --profile minimal "$@"
 echo "RUSTUP_TOOLCHAIN=$version" >>"$GITHUB_ENV"

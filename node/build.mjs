@@ -15,7 +15,7 @@ const { version } = JSON.parse(readFileSync("package.json", "utf8"));
 const common = {
   bundle: true,
   platform: "node",
-  target: "node20",
+  target: "node26",
   external: ["leaselock-*", "*.node"],
   define: { PACKAGE_VERSION: JSON.stringify(version) },
 };

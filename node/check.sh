@@ -4,8 +4,8 @@
 # LEASELOCK_ADDON is the path of the native addon (default: a fresh build), and LEASELOCK_COMMAND is the path of the
 # CLI. `python3` must be able to import the Python package. The tests use the stores that localstack/env.sh exports.
 #
-#   node/check.sh               lints the package, and tests its API and types on the oldest Node.js; needs MinIO
-#   node/check.sh --slow        tests the API on the current Node.js, and the payment service and test/hazards on both
+#   node/check.sh               lints the package, and tests its API and types; needs MinIO
+#   node/check.sh --slow        tests the payment service and test/hazards
 #   node/check.sh --build       only builds it, so that `require("./node")` works
 #   node/check.sh --javascript  only builds dist/, which needs no Rust
 set -euo pipefail
@@ -46,20 +46,18 @@ rm -f leaselock.node
 cp "$addon" leaselock.node
 [[ $mode != --build ]] || exit 0
 
-run_tests() ( # installer-of-Node.js files…
-    "$1"
+run_tests() { # files…
     echo "-- Node.js $(node --version)"
     # The tests mostly wait, so we can run more of them at once than we have cores.
-    node --test --test-concurrency=6 --test-reporter=dot "${@:2}"
-)
+    node --test --test-concurrency=6 --test-reporter=dot "$@"
+}
 
 shopt -s extglob
 if [[ $mode == --slow ]]; then
-    run_tests install_oldest_node test/payment-service.test.mjs
-    run_tests install_current_node test/*.test.mjs
+    run_tests test/payment-service.test.mjs
     test/hazards/run.sh node runners
 else
     npm run --silent lint
     npx tsc --project test
-    run_tests install_oldest_node test/!(payment-service).test.mjs
+    run_tests test/!(payment-service).test.mjs
 fi

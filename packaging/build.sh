@@ -24,6 +24,7 @@ unset RUSTC_WORKSPACE_WRAPPER
 target=${1:?usage: packaging/build.sh TARGET [command|python|node]…}
 shift
 built=$PWD/target/built/$target
+common=(-q --locked --release ${EXTRA_CARGO_OPTION:+"$EXTRA_CARGO_OPTION"})
 
 if (($# == 0)); then
     case $target in
@@ -35,7 +36,7 @@ fi
 
 build_wheel() ( # project features tags-on-Linux…
     cd "$1"
-    local options=(-q --locked --release --features "$2" --target "$target" --out "$built")
+    local options=("${common[@]}" --features "$2" --target "$target" --out "$built")
     if [[ $target == *-linux-* ]]; then
         # Use the standalone cargo-zigbuild. Cargo would treat maturin's built-in copy as a different linker from the
         # addon's.
@@ -62,7 +63,7 @@ build_python() {
 }
 
 build_node() {
-    local options=(-q --locked --release -p leaselock-node) library=libleaselock_node.so
+    local options=("${common[@]}" -p leaselock-node) library=libleaselock_node.so
     case $target in
         # The system linker would tie the addon to this machine's glibc, so older distributions couldn't load it. glibc
         # 2.17 is the manylinux2014 baseline, and the oldest version that Rust supports.

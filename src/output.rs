@@ -221,11 +221,7 @@ fn readable_end(text: &str) -> String {
 
 /// Returns the longest suffix of `text` that fits in `MAX_BYTES` without splitting a character.
 fn last_bytes(text: &str) -> &str {
-    let mut start = text.len().saturating_sub(Output::MAX_BYTES);
-    while !text.is_char_boundary(start) {
-        start += 1;
-    }
-    &text[start..]
+    &text[text.ceil_char_boundary(text.len().saturating_sub(Output::MAX_BYTES))..]
 }
 
 #[cfg(test)]

@@ -92,7 +92,7 @@ jobs:
           python-version-file: .github/python-version
       - uses: actions/setup-node@v6
         with:
-          node-version: "22"
+          node-version: "26"
           package-manager-cache: false
       - uses: actions/download-artifact@v7
         with:
@@ -117,7 +117,7 @@ jobs:
       - name: On Alpine
         if: runner.os == 'Linux'
         run: |
-          docker run --rm -v "$PWD:/checkout" -w /checkout node:22-alpine \
+          docker run --rm -v "$PWD:/checkout" -w /checkout node:26-alpine \
             sh -c 'apk add python3 py3-pip && tests/interop/packed_on_platform.py packages'
       - name: On Windows, which cannot lock in a directory
         if: runner.os == 'Windows'
@@ -197,7 +197,7 @@ jobs:
       # Trusted publishing needs npm 11.5.1.
       - uses: actions/setup-node@v6
         with:
-          node-version: "24"
+          node-version: "26"
           package-manager-cache: false
       - uses: actions/download-artifact@v7
         with:

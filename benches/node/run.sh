@@ -68,5 +68,5 @@ eval "$(localstack/env.sh)"
 REDIS_PORT=$(localstack/stores.py free-ports 1)
 start_redis redis "$REDIS_PORT"
 
-install_current_node
+install_node
 REDIS_PORT=$REDIS_PORT node benches/node/compare.mjs "$work" "$rounds"

@@ -13,7 +13,7 @@ const HOUR = 3_600_000;
  * work starts, so this retries until `use` has called `begin`.
  */
 async function withLossSoon(use) {
-  for (let hasBegun = false; !hasBegun; ) {
+  for (let hasBegun = false; !hasBegun;) {
     const lock = open("memory:///").lock("a", { maxHoldMs: 500 });
     const begin = () => {
       hasBegun = true;

@@ -29,15 +29,15 @@ for (const [name, run] of Object.entries(WAYS_TO_WORK)) {
 
 test("a shutdown leaves the lock to a block of await using", async (t) => {
   const [store, other] = twoProcesses(t);
-  const guard = await store.lock("a").acquire();
-  // Node.js 20 lacks the syntax, so do what it does at the start and the end of the block.
-  const dispose = guard[Symbol.asyncDispose];
+  let inBlock;
 
-  await store.shutdown();
-  assert.equal(guard.isHeld, false);
-  assert.equal((await other.lock("a").inspect()).state, "held");
+  await assert.rejects(async () => {
+    await using guard = await store.lock("a").acquire();
+    await store.shutdown();
+    inBlock = { isHeld: guard.isHeld, state: (await other.lock("a").inspect()).state };
+  }, LeaselockError);
 
-  await assert.rejects(dispose.call(guard), LeaselockError);
+  assert.deepEqual(inBlock, { isHeld: false, state: "held" });
   assert.equal((await lastHold(other.lock("a"))).ended, "interrupted");
 });
 

@@ -144,9 +144,8 @@ test("work that returns something in progress has failed", async (t) => {
     [Readable.from([1]).map(never), /stream/],
     [createInterface(silent()), /stream/],
     [[rows()], /generator/],
+    [[1].values().map(never), /iterator/],
   ];
-  // Node.js 20 doesn't have iterator helpers.
-  if (globalThis.Iterator) cases.push([[1].values().map(never), /iterator/]);
 
   for (const [method, run] of Object.entries(everyMethod)) {
     for (const [index, [result, message]] of cases.entries()) {

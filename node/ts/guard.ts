@@ -78,8 +78,8 @@ export interface Guard {
  * Inside an `await using` block, write `return await work()`. Without the `await`, the lock is released while the work
  * is still running.
  *
- * `await using` requires Node.js 24, or a compiler such as TypeScript. If a lost lock aborts your work through the
- * signal, the block throws a `SuppressedError` whose `error` property holds the `LostError`.
+ * If a lost lock aborts your work through the signal, the block throws a `SuppressedError` whose `error` property
+ * holds the `LostError`.
  *
  * If you never release the guard, the next holder's `previous` shows "released" if your process or worker thread has
  * nothing left to do, and "interrupted" if your worker thread exits, crashes or is terminated. After `process.exit()`,

@@ -47,7 +47,7 @@ export async function finishAttempt<T>(work: T | PromiseLike<T>, refusesWebStrea
 
   // A set, so that the walk terminates on cyclic objects.
   const parts = new Set<unknown>();
-  for (let roots: unknown[] = [result]; roots.length > 0; ) {
+  for (let roots: unknown[] = [result]; roots.length > 0;) {
     roots = await settle(collect(roots, parts));
   }
   refuseUnfinished(parts);

@@ -234,10 +234,9 @@ class NodeProject:
                     names.append(name)
             if not names:
                 continue
-            # JavaScript can't declare types, so it's not checked strictly. We compile it too, because older Node.js
-            # versions don't support `await using`.
+            # JavaScript can't declare types, so it's not checked strictly.
             options = ["--strict", "true"] if language == "ts" else ["--strict", "false", "--allowJs", "--checkJs"]
-            options += ["--target", "es2022", "--module", "nodenext", "--types", "node", "--skipLibCheck"]
+            options += ["--target", "esnext", "--module", "nodenext", "--types", "node", "--skipLibCheck"]
             options += ["--rootDir", self.sources, "--outDir", self.compiled]
             self.call([ROOT / "node/node_modules/.bin/tsc", *options, "globals.d.ts", *names], self.sources)
 

@@ -68,7 +68,7 @@ python() { # [--slow]
     )
 }
 
-step node "Lints the Node.js package, and tests it and its types on the oldest Node.js" \
+step node "Lints the Node.js package, and tests it and its types" \
     suite=gate emulators="$all_emulators" packages=openssl
 node() { # [--slow]
     build

@@ -66,7 +66,7 @@ check_for() { # target folder
     ring=$(cargo pkgid ring | sed 's/.*@//; s/\./_/g')
     for crates in "-p leaselock-cli -p leaselock-node -p leaselock-python" "-p leaselock-cli --no-default-features"; do
         # shellcheck disable=SC2086 # The variable is a list.
-        RUSTFLAGS=-Dwarnings cargo check --locked --target "$target" --target-dir "$2" $crates \
+        RUSTFLAGS=-Dwarnings cargo check --locked --ignore-rust-version --target "$target" --target-dir "$2" $crates \
             --config "target.$target.ring_core_${ring}_.rustc-link-lib=[]"
     done
 }
@@ -84,7 +84,7 @@ macos() (
     packages=$(grep -oP '^ *packages=\(\K[^)]+' .github/workflows/test.yml)
     # shellcheck disable=SC2086 # The variable is a list.
     CC_aarch64_apple_darwin=true AR_aarch64_apple_darwin=true RUSTFLAGS=-Dwarnings \
-        cargo check --target aarch64-apple-darwin --target-dir target/macos --all-targets $packages
+        cargo check --ignore-rust-version --target aarch64-apple-darwin --target-dir target/macos --all-targets $packages
 )
 
 step windows "Tests the library, the command and the Python package for Windows, under Wine" \
@@ -93,7 +93,7 @@ windows() {
     build
     await_emulators
     (
-        from_conda windows-rust rust==1.96.0 rust-src==1.96.0 rust-std-x86_64-pc-windows-msvc==1.96.0
+        from_conda windows-rust rust{,-src,-std-x86_64-pc-windows-msvc}=="$cross_rust_version"
         install_windows_python
         # Users build with Microsoft's linker, which we don't have. So we type-check the MSVC target and run the MinGW
         # one.
@@ -103,8 +103,8 @@ windows() {
         export RUSTC_BOOTSTRAP=1 CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER=wine
         local built=target/windows/x86_64-pc-windows-gnu/debug
         local options=(
-            -q --locked '-Zbuild-std=std,panic_unwind' --target x86_64-pc-windows-gnu --target-dir target/windows
-            -p leaselock -p leaselock-cli -p leaselock-io -p leaselock-proto
+            -q --locked --ignore-rust-version '-Zbuild-std=std,panic_unwind' --target x86_64-pc-windows-gnu
+            --target-dir target/windows -p leaselock -p leaselock-cli -p leaselock-io -p leaselock-proto
         )
         cargo build "${options[@]}" -p leaselock-python --lib --bins --test it
         start_wine
@@ -154,10 +154,9 @@ usual-commands() (
     done <<<"$commands"
 )
 
-step oldest-versions "Uses the library with the oldest supported compiler and dependencies" \
+step oldest-versions "Uses the library with the oldest supported dependencies" \
     suite=release
 oldest-versions() (
-    from_conda oldest-rust rust==1.88.0
     mkdir -p target/oldest
     cd target/oldest
     cat >Cargo.toml <<END
@@ -178,7 +177,7 @@ END
 )
 
 # Programs that depend on the library ignore our Cargo.lock, so they may get newer versions.
-step newest-versions "Tests the library on each store with the newest dependencies that the compiler allows" \
+step newest-versions "Tests the library on each store with the newest dependencies" \
     suite=release emulators="$all_emulators"
 newest-versions() {
     # Create a workspace of symlinks to ours, but with its own Cargo.lock.
@@ -189,11 +188,6 @@ newest-versions() {
         [[ $entry == target || $entry == Cargo.lock ]] || ln -s "../../$entry" "$folder"
     done
 
-    # Raise rust-version, or Cargo would pick versions that work with our oldest supported compiler.
-    local compiler
-    compiler=$(rustc --version | grep -oE '[0-9]+\.[0-9]+\.[0-9]+')
-    rm "$folder/Cargo.toml"
-    sed "s/^rust-version = .*/rust-version = \"$compiler\"/" Cargo.toml >"$folder/Cargo.toml"
     cp Cargo.lock "$folder"
     cargo update --manifest-path "$folder/Cargo.toml"
 
@@ -323,6 +317,7 @@ try_packages() (
     install_node
     PATH=$PATH:$PWD/target/installers/bin:$PWD/target/installer-programs/bin run_interop test_installers.py
 
+    # No registry has our Node.js release for ARM, musl or an old glibc. An older one can still load the addon there.
     from_debian arm64 musl nodejs python3
     # Node.js for musl needs a newer musl than Debian 12 has.
     from_debian amd64 musl
@@ -341,7 +336,7 @@ try_packages() (
 step source-packages "Builds the crates, the documentation and the sdist as the registries and pip would" \
     suite=release
 source-packages() (
-    # Use a fresh target directory. Cargo 1.95 builds each of our crates against packaged copies of the others, and
+    # Use a fresh target directory. Cargo builds each of our crates against packaged copies of the others, and
     # would reuse old copies from an earlier run because their version hasn't changed.
     folder=$(mktemp -d)
     trap 'rm -rf "$folder"' EXIT

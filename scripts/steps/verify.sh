@@ -32,7 +32,7 @@ python-versions() (
     done
 )
 
-step slow-node "Tests the Node.js package on the current Node.js, in whole processes, and in Jest and Vitest" \
+step slow-node "Tests the Node.js package in whole processes, in the payment service, and in Jest and Vitest" \
     suite=verify emulators="$all_emulators" packages=openssl
 slow-node() { node --slow; }
 

@@ -95,7 +95,7 @@ impl<'a> Bulletin<'a> {
     pub fn try_take_turn(self, now: BootTime, ttl: Duration) -> Option<Turn<'a>> {
         let own_end = seconds(now.plus(ttl));
         let take = |end| (end <= seconds(now)).then_some(own_end);
-        self.turn_ends.fetch_update(SeqCst, SeqCst, take).ok()?;
+        self.turn_ends.try_update(SeqCst, SeqCst, take).ok()?;
         Some(Turn { turn_ends: self.turn_ends, own_end })
     }
 }

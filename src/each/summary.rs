@@ -74,12 +74,12 @@ pub(super) fn decode(text: &str) -> Vec<Summary> {
     }
 
     let (fields, _) = body.as_chunks::<8>();
-    let summary = |fields: &[[u8; 8]]| Summary {
+    let summary = |fields: &[[u8; 8]; 3]| Summary {
         digest: u64::from_be_bytes(fields[0]),
         not_done: u64::from_be_bytes(fields[1]),
         expires_at: WallTime::from_micros(i64::from_be_bytes(fields[2])),
     };
-    fields.chunks_exact(3).map(summary).collect()
+    fields.as_chunks().0.iter().map(summary).collect()
 }
 
 /// Returns the mask for the record at `position`. In a segment with more than 64 records, several

@@ -16,7 +16,7 @@ import { build } from "esbuild";
 
 import { listen, newFolder, Program, project, RUNTIMES, rival, url } from "./harness.mjs";
 
-const node = RUNTIMES["node-26"];
+const node = RUNTIMES.node;
 
 function newDeployment(t) {
   const folder = mkdtempSync(join(tmpdir(), "leaselock-bundle-"));

@@ -22,8 +22,7 @@ export const target = fileURLToPath(new URL("../../../target", import.meta.url))
 
 /** The command line that starts each runtime. */
 export const RUNTIMES = {
-  "node-20": [`${target}/node-20/bin/node`, "--expose-gc"],
-  "node-26": [`${target}/node-26/bin/node`, "--expose-gc"],
+  node: [`${target}/node/bin/node`, "--expose-gc"],
   bun: [`${target}/other-runtimes/node_modules/.bin/bun`, "--expose-gc", "--no-install"],
   deno: [`${target}/other-runtimes/node_modules/deno/deno`, "run", "--allow-all", "--v8-flags=--expose-gc"],
 };
@@ -56,7 +55,7 @@ export const rival = open(url);
 
 /** The base environment for programs. They inherit nothing else, can't find a cloud, and send no telemetry. */
 const environment = {
-  PATH: `${target}/node-26/bin:${process.env.PATH}`,
+  PATH: `${target}/node/bin:${process.env.PATH}`,
   HOME: project,
   NO_COLOR: "1",
   AWS_EC2_METADATA_SERVICE_ENDPOINT: "http://127.0.0.1:9",

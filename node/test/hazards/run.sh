@@ -24,26 +24,24 @@ test_in_project() ( # folder file
     cp ../../leaselock.node "$platform"
     echo '{ "main": "leaselock.node" }' >"$platform/package.json"
 
-    install_current_node
     unset NODE_PATH
     LEASELOCK_PROJECT=$project node --test-reporter=spec --test-name-pattern="${LEASELOCK_PATTERN:-.}" "$2"
 )
 
 export LEASELOCK_COMMAND=${LEASELOCK_COMMAND:-$repository/target/debug/leaselock}
-(install_oldest_node)
 from_npm node-neighbours @aws-sdk/credential-provider-process@3.972.92 jest@30.5.2 vitest@5.1.2
 
 for part; do
     case $part in
         node)
-            LEASELOCK_RUNTIMES="node-20 node-26" test_in_project node-neighbours runtimes.test.mjs
+            LEASELOCK_RUNTIME=node test_in_project node-neighbours runtimes.test.mjs
             ;;
         runners)
             test_in_project node-neighbours runners.test.mjs
             ;;
         bun | deno)
             from_npm other-runtimes bun@1.5.0 deno@2.9.6
-            LEASELOCK_RUNTIMES=$part test_in_project node-neighbours runtimes.test.mjs
+            LEASELOCK_RUNTIME=$part test_in_project node-neighbours runtimes.test.mjs
             ;;
         bundlers)
             from_npm bundlers next@16.5.3 react@19.3.1 react-dom@19.3.1 webpack@5.114.5

@@ -14,7 +14,7 @@ const suite = readFileSync(new URL("runner-suite.mjs", import.meta.url), "utf8")
 const testsInSuite = suite.match(/^test\(/gm).length;
 
 /** Runs the suite as two files, so that the runner loads the package twice. Returns the runner's output. */
-async function runSuite(t, runtime, [program, ...options], { extension, code }) {
+async function runSuite(t, [program, ...options], { extension, code }) {
   const folder = newFolder();
   writeFileSync(join(folder, "package.json"), JSON.stringify({ jest: { transform: {} } }));
   for (const file of ["first", "second"]) writeFileSync(join(folder, `${file}.test.${extension}`), code);
@@ -29,7 +29,7 @@ async function runSuite(t, runtime, [program, ...options], { extension, code }) 
     // The runners write their caches here.
     TMPDIR: newFolder(),
   };
-  const command = [...RUNTIMES[runtime], join(project, "../node_modules", program), ...options];
+  const command = [...RUNTIMES.node, join(project, "../node_modules", program), ...options];
   const runner = new Program(t, [...command, `--testTimeout=${PATIENCE_MS}`], { cwd: folder, env });
   await runner.ends();
 
@@ -40,27 +40,24 @@ async function runSuite(t, runtime, [program, ...options], { extension, code }) 
 }
 
 describe("test runners", { concurrency: 2 }, () => {
-  for (const runtime of ["node-20", "node-26"]) {
-    test(`Jest on ${runtime}`, async (t) => {
-      const { code } = transformSync(suite, { format: "cjs" });
-      const output = await runSuite(t, runtime, ["jest/bin/jest.js", "--detectOpenHandles"], { extension: "js", code });
-      // Allow leaselock's own warnings, which a busy host can trigger.
-      assert.doesNotMatch(output, /did not exit|(?<!Leaselock)Warning/);
-      // Jest can't tell that our reference to the credentials provider is weak, so it lists it as an open handle. That
-      // must be the only kind it lists.
-      const handles = output.split("●").slice(1);
-      assert.deepEqual(
-        handles.filter((handle) => !handle.includes("at useCredentials")),
-        [],
-      );
-    });
-  }
+  test("Jest", async (t) => {
+    const { code } = transformSync(suite, { format: "cjs" });
+    const output = await runSuite(t, ["jest/bin/jest.js", "--detectOpenHandles"], { extension: "js", code });
+    // Allow leaselock's own warnings, which a busy host can trigger.
+    assert.doesNotMatch(output, /did not exit|(?<!Leaselock)Warning/);
+    // Jest can't tell that our reference to the credentials provider is weak, so it lists it as an open handle. That
+    // must be the only kind it lists.
+    const handles = output.split("●").slice(1);
+    assert.deepEqual(
+      handles.filter((handle) => !handle.includes("at useCredentials")),
+      [],
+    );
+  });
 
-  // Only test the current runtime, because Vitest needs Node.js 22 or later.
   for (const pool of ["forks", "threads", "vmThreads"]) {
     test(`Vitest with ${pool}`, async (t) => {
       const command = ["vitest/vitest.mjs", "run", "--globals", `--pool=${pool}`, "--maxWorkers=1"];
-      await runSuite(t, "node-26", command, { extension: "mjs", code: suite });
+      await runSuite(t, command, { extension: "mjs", code: suite });
     });
   }
 });

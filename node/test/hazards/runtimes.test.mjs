@@ -1,7 +1,7 @@
 // Tests the ways a JavaScript runtime can make a program lose its lock, or hide the loss.
 //
-// Tests start scenes, which are functions that run as separate programs (see stage.mjs). The same scenes run on every
-// runtime in LEASELOCK_RUNTIMES.
+// Tests start scenes, which are functions that run as separate programs (see stage.mjs). They run on the runtime that
+// LEASELOCK_RUNTIME names.
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
@@ -12,7 +12,6 @@ import { join } from "node:path";
 import { pipeline } from "node:stream";
 import { before, describe, test } from "node:test";
 import { createServer as createTlsServer } from "node:tls";
-import { transformSync } from "esbuild";
 
 import {
   awsVariables,
@@ -111,7 +110,7 @@ hazard(
     assert.equal(seen.aborted, true);
     for (const answer of [seen.throwIfAborted, seen.check, seen.release]) assert.match(answer, /^Lost/);
     // In Bun and Deno, `fetch` doesn't read the `aborted` property, so only `check` can prevent the payment there.
-    if (runtime.startsWith("node")) {
+    if (runtime === "node") {
       assert.match(seen.paying, /^Lost/);
       assert.deepEqual(requests, ["/before", "/after"]);
     }
@@ -540,57 +539,54 @@ for (const kind of ["lock", "lockAll", "once"]) {
 
 // --- await using
 
-hazard(
-  "await using releases at the end of the block, and has the traps that the documents name",
-  async ({ start, runtime }) => {
-    const traps = async ({ store, name, outcome }) => {
-      const { setImmediate: yieldToLoop } = await import("node:timers/promises");
-      const work = async (guard) => {
-        await yieldToLoop();
-        guard.check();
-      };
-      const attempts = {
-        async right(lock) {
-          await using guard = await lock.acquire();
-          return await work(guard);
-        },
-        async returnWithoutAwait(lock) {
-          await using guard = await lock.acquire();
-          const unfinished = work(guard);
-          unfinished.catch(() => {});
-          return unfinished;
-        },
-        async usingWithoutAwait(lock) {
-          using guard = await lock.acquire();
-          await work(guard);
-        },
-        async acquireWithoutAwait(lock) {
-          const acquired = lock.acquire();
-          try {
-            await using guard = acquired;
-            await work(guard);
-          } finally {
-            await acquired;
-          }
-        },
-      };
-      const seen = {};
-      for (const [title, attempt] of Object.entries(attempts)) {
-        const lock = store.lock(`${name}/${title}`);
-        seen[title] = [await outcome(() => attempt(lock)), (await lock.inspect()).state];
-      }
-      return seen;
+hazard("await using releases at the end of the block, and has the traps that the documents name", async ({ start }) => {
+  const traps = async ({ store, name, outcome }) => {
+    const { setImmediate: yieldToLoop } = await import("node:timers/promises");
+    const work = async (guard) => {
+      await yieldToLoop();
+      guard.check();
     };
-    assert.deepEqual(await start(compiled(traps, runtime)).result(), {
-      right: ["fine", "free"],
-      returnWithoutAwait: ["Lost: released", "free"],
-      usingWithoutAwait: ["TypeError", "held"],
-      acquireWithoutAwait: ["TypeError", "held"],
-    });
-  },
-);
+    const attempts = {
+      async right(lock) {
+        await using guard = await lock.acquire();
+        return await work(guard);
+      },
+      async returnWithoutAwait(lock) {
+        await using guard = await lock.acquire();
+        const unfinished = work(guard);
+        unfinished.catch(() => {});
+        return unfinished;
+      },
+      async usingWithoutAwait(lock) {
+        using guard = await lock.acquire();
+        await work(guard);
+      },
+      async acquireWithoutAwait(lock) {
+        const acquired = lock.acquire();
+        try {
+          await using guard = acquired;
+          await work(guard);
+        } finally {
+          await acquired;
+        }
+      },
+    };
+    const seen = {};
+    for (const [title, attempt] of Object.entries(attempts)) {
+      const lock = store.lock(`${name}/${title}`);
+      seen[title] = [await outcome(() => attempt(lock)), (await lock.inspect()).state];
+    }
+    return seen;
+  };
+  assert.deepEqual(await start(traps).result(), {
+    right: ["fine", "free"],
+    returnWithoutAwait: ["Lost: released", "free"],
+    usingWithoutAwait: ["TypeError", "held"],
+    acquireWithoutAwait: ["TypeError", "held"],
+  });
+});
 
-hazard("await using reports a loss once, and not inside a SuppressedError", async ({ start, runtime }) => {
+hazard("await using reports a loss once, and not inside a SuppressedError", async ({ start }) => {
   const lose = async ({ store, name, tell, hear, outcome }) => {
     const reactions = {
       check: (guard) => guard.check(),
@@ -611,7 +607,7 @@ hazard("await using reports a loss once, and not inside a SuppressedError", asyn
     await Promise.all(Object.entries(reactions).map(record));
     return seen;
   };
-  const scene = start(compiled(lose, runtime));
+  const scene = start(lose);
   const titles = ["check", "throwIfAborted", "confirm", "none"];
   for (const title of titles) {
     await scene.hear(`holding ${title}`);
@@ -619,13 +615,6 @@ hazard("await using reports a loss once, and not inside a SuppressedError", asyn
   }
   assert.deepEqual(await scene.result(), Object.fromEntries(titles.map((title) => [title, "Lost: broken"])));
 });
-
-/** Transpiles `scene` for Node.js 20, which lacks the `using` syntax. Its users have to do the same. */
-function compiled(scene, runtime) {
-  if (runtime !== "node-20") return scene;
-  const { code } = transformSync(`const scene = ${scene}`, { target: "node20" });
-  return `(() => { ${code}; return scene; })()`;
-}
 
 // --- errors and contexts
 
@@ -810,9 +799,8 @@ describe("hazards", { concurrency: 8 }, () => {
   // The first lock in a store runs the store check. Run it once here, so that the scenes don't have to.
   before(() => rival.lock("first").run(() => {}));
 
+  const runtime = variable("LEASELOCK_RUNTIME");
   for (const { title, body } of hazards) {
-    for (const runtime of variable("LEASELOCK_RUNTIMES").split(" ")) {
-      test(`${runtime}: ${title}`, (t) => body({ t, runtime, start: (...rest) => new Scene(t, runtime, ...rest) }));
-    }
+    test(`${runtime}: ${title}`, (t) => body({ t, runtime, start: (...rest) => new Scene(t, runtime, ...rest) }));
   }
 });

@@ -524,7 +524,7 @@ async fn release_outlasts_repeated_conflicts() {
     let conflicts = AtomicU32::new(12);
     objects.on_put(move |key, _, _| {
         let count_down = |left: u32| left.checked_sub(1);
-        let again = conflicts.fetch_update(Ordering::SeqCst, Ordering::SeqCst, count_down).is_ok();
+        let again = conflicts.try_update(Ordering::SeqCst, Ordering::SeqCst, count_down).is_ok();
         if key.as_ref() != "licences.lock" || !again {
             return;
         }

@@ -311,7 +311,7 @@ impl StoreRun {
         }
         let victims = [
             run.watchdog.as_ref().filter(|_| watchdog),
-            Some(&run.wrapper).filter(|_| wrapper),
+            wrapper.then_some(&run.wrapper),
             run.worker.as_ref().filter(|_| worker),
         ];
         victims.into_iter().flatten().filter(|process| process.signal(signal)).count() > 0
@@ -377,7 +377,7 @@ impl StoreRun {
     /// Records the start or end of a network fault.
     pub(crate) fn network_fault(&self, present: bool) {
         let change = |changes: u64| (changes.is_multiple_of(2) == present).then_some(changes + 1);
-        let _ = self.network_changes.fetch_update(Ordering::SeqCst, Ordering::SeqCst, change);
+        let _ = self.network_changes.try_update(Ordering::SeqCst, Ordering::SeqCst, change);
     }
 
     /// Returns a number that identifies the current calm period, or `None` during a network fault.

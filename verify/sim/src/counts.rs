@@ -74,6 +74,7 @@ impl Meter {
     }
 
     /// Returns and resets the counters, under the library's metric names.
+    #[expect(clippy::mutable_key_type, reason = "a key only caches its labels")]
     pub(crate) fn take(&self) -> Counts {
         let counters = std::mem::take(&mut *self.counters());
         let mut counts = Counts::default();
@@ -101,7 +102,7 @@ impl Recorder for Meter {
         }
         let mut counters = self.counters();
         if let Some(count) = counters.get(key) {
-            return Counter::from_arc(Arc::clone(count));
+            return Counter::from_arc(Arc::<Count>::clone(count));
         }
         let count = Arc::<Count>::default();
         counters.insert(key.clone(), Arc::clone(&count));

@@ -61,7 +61,7 @@ impl Estimates {
             match estimator.update(requests).await {
                 Ok(Some(estimate)) => send(estimate),
                 // For example, we may not list. The parent then shows what the workers know.
-                Err(error) if !error.is_transient() => return std::future::pending().await,
+                Err(error) if !error.is_transient() => std::future::pending().await,
                 Ok(None) | Err(_) => {}
             }
             next = now.plus(self.interval.max(now.elapsed() * PAUSE_FACTOR));

@@ -231,7 +231,13 @@ fn other_google_credentials_are_not_quoted() {
     };
     let text = json!({"type": "text"});
     let in_json = json!({"type": "json", "subject_token_field_name": "value"});
-    let printed = r#"echo '{"version":1,"success":true,"token_type":"SECRET"}'"#;
+    let unparsable_token =
+        federation(json!({"file": "~/token", "format": in_json})).file("token", "SECRET");
+    let executable = |output: &str| {
+        federation(json!({"executable": {"command": "sh ~/print"}}))
+            .file("print", &format!("echo '{output}'"))
+            .variable("GOOGLE_EXTERNAL_ACCOUNT_ALLOW_EXECUTABLES", "1")
+    };
 
     check(&[
         in_file(Case::at_open(GOOGLE, "login.json"), json!({"type": "SECRET"})),
@@ -244,15 +250,18 @@ fn other_google_credentials_are_not_quoted() {
             json!({"type": "impersonated_service_account", "source_credentials": "SECRET"}),
         ),
         federation(json!("SECRET")),
-        federation(json!({"file": "~/token", "format": in_json})).file("token", "SECRET"),
+        unparsable_token.clone(),
+        Case { named: "the subject token", ..unparsable_token },
         federation(json!({"url": "http://SERVER", "format": text, "headers": {"a": "SECRET${"}})),
         federation(json!({"url": "http://SERVER", "format": text, "headers": {"a": "SECRET\n"}})),
         federation(json!({"file": "~/token", "format": text}))
             .file("token", "SECRET")
             .response(200, r#"{"access_token":"a","expires_in":"SECRET"}"#),
-        federation(json!({"executable": {"command": "sh ~/print"}}))
-            .file("print", printed)
-            .variable("GOOGLE_EXTERNAL_ACCOUNT_ALLOW_EXECUTABLES", "1"),
+        executable(r#"{"version":1,"success":true,"token_type":"SECRET"}"#),
+        Case {
+            named: "its executable",
+            ..executable(r#"{"version":1,"success":false,"code":"401","message":"SECRET"}"#)
+        },
         Case::later(GOOGLE, "metadata service")
             .variable("GCE_METADATA_HOST", "SERVER")
             .variable("GCE_METADATA_IP", "SERVER")

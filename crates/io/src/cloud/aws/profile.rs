@@ -12,7 +12,6 @@
 //! - `rust-ini` 0.21 joins every indented line to the previous one.
 //! - `configparser` 3.3 comes closest, but reads `[ default ]` as `[default]`, treats a
 //!   continuation line in brackets as a section header, and accepts duplicate sections.
-//! - Amazon's `aws-runtime` requires Rust 1.94.
 //! - The providers in `reqsign` 4 send `AssumeRole` as a GET, reject MinIO's role names, and split
 //!   a `credential_process` into arguments differently.
 

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder, GoogleConfigKey};
 use proto::types::error::{Error, ErrorKind};
 use reqsign_core::{Context, HttpSend, ProvideCredential};
-use reqsign_google::FileCredentialProvider;
+use reqsign_google::{Credential, FileCredentialProvider};
 use serde::{Deserialize, Serialize};
 
 use crate::cloud::credentials::client::CredentialConnector;
@@ -203,14 +203,15 @@ impl Source<GcpCredential> for TokenExchange {
         let found = found.map_err(|error| format!("{path}: {}", explain(&error)))?;
 
         // The file is reread on every fetch, so it may have been replaced by a key file.
-        let Some(token) = found.and_then(|found| found.token) else {
+        let Some(token) = found.as_ref().and_then(Credential::token) else {
             return Err(format!(
                 "{path} now holds a different type of credentials: open the store again"
             ));
         };
+        let bearer = checked_token(token.access_token().to_owned())?;
         Ok(Fetched {
-            credentials: Arc::new(GcpCredential { bearer: checked_token(token.access_token)? }),
-            expiry: reqsign::expiry(token.expires_at),
+            credentials: Arc::new(GcpCredential { bearer }),
+            expiry: reqsign::expiry(token.expires_at()),
         })
     }
 }
