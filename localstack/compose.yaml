@@ -21,7 +21,7 @@ services:
     ports: ["127.0.0.1:4566:4566"]
 
   azurite:
-    image: mcr.microsoft.com/azure-storage/azurite:3.37.0
+    image: mcr.microsoft.com/azure-storage/azurite:3.38.0
     command: azurite-blob --blobHost 0.0.0.0 --blobPort 10000 --inMemoryPersistence --silent --skipApiVersionCheck --disableTelemetry
     ports: ["127.0.0.1:10000:10000"]
 

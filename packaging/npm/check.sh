@@ -5,7 +5,7 @@ library=$(realpath "$1")
 cd "$(dirname "$0")/../.."
 . scripts/tools.sh
 
-from_npm npm-linters @arethetypeswrong/cli@0.18.5 publint@0.3.25
+from_npm npm-linters @arethetypeswrong/cli@0.18.6 publint@0.3.25
 linters=$NODE_PATH/.bin
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

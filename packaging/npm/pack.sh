@@ -17,7 +17,7 @@ folder=$(cd "$1" && pwd)
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
 
-from_npm napi @napi-rs/cli@3.12.0
+from_npm napi @napi-rs/cli@3.13.0
 napi() {
     local log
     # napi logs every file it writes, so show its output only on failure.

@@ -33,7 +33,7 @@ step site-in-browser "Checks in Chromium that the site's pages and pictures fit,
     suite=release packages="chromium fontconfig fonts-dejavu-core"
 site-in-browser() (
     site
-    from_npm browser playwright-core@1.64.1
+    from_npm browser playwright-core@1.66.1
     command node --test scripts/docs/site.test.mjs
 )
 
@@ -42,7 +42,7 @@ step morning-after "Plays a bad night on three hosts, and looks at the page of '
 morning-after() (
     build
     run_interop test_morning_after.py
-    from_npm browser playwright-core@1.64.1
+    from_npm browser playwright-core@1.66.1
     LEASELOCK_COMMAND=$PWD/$leaselock command node --test tests/interop/status_page.test.mjs
 )
 

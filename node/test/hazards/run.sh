@@ -29,7 +29,7 @@ test_in_project() ( # folder file
 )
 
 export LEASELOCK_COMMAND=${LEASELOCK_COMMAND:-$repository/target/debug/leaselock}
-from_npm node-neighbours @aws-sdk/credential-provider-process@3.972.92 jest@30.5.2 vitest@5.1.2
+from_npm node-neighbours @aws-sdk/credential-provider-process@3.972.97 jest@30.5.2 vitest@5.1.2
 
 for part; do
     case $part in
@@ -40,11 +40,11 @@ for part; do
             test_in_project node-neighbours runners.test.mjs
             ;;
         bun | deno)
-            from_npm other-runtimes bun@1.5.0 deno@2.9.6
+            from_npm other-runtimes bun@1.5.0 deno@2.9.10
             LEASELOCK_RUNTIME=$part test_in_project node-neighbours runtimes.test.mjs
             ;;
         bundlers)
-            from_npm bundlers next@16.5.3 react@19.3.1 react-dom@19.3.1 webpack@5.114.5
+            from_npm bundlers next@16.5.3 react@19.3.1 react-dom@19.3.1 webpack@5.114.6
             test_in_project bundlers bundlers.test.mjs
             ;;
         lambda)
