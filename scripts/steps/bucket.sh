@@ -14,7 +14,7 @@ bucket() {
     use_python_package
     local tests
     tests=$(cargo build -q "${workspace[@]}" --test it --message-format json-render-diagnostics |
-        sed -n 's|.*"executable":"\([^"]*/deps/it-[^"]*\)".*|\1|p')
+        sed -n 's|.*"executable":"\([^"]*/it-[0-9a-f]*\)".*|\1|p')
     # Use `exec`, so that signals sent to this shell reach the script and it can clean up.
     exec verify/bucket/run.py run "$tests"
 }

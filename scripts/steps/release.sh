@@ -300,14 +300,12 @@ disable_optimisation() { export CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_
 # napi or maturin could silently break the sharing.
 build_bindings() { # target
     packaging/build.sh "$1" python node
-    local library wheel=(target/built/"$1"/leaselock-*.whl)
-    for library in target/"$1"/release/deps/libleaselock-*.rlib; do
-        if [[ ! -e $library || $library -nt ${wheel[0]} ]]; then
-            echo "The addon for $1 did not reuse the wheel's build of the library: see packaging/build.sh." >&2
-            echo "Compare the features in: cargo tree --all-features -f '{p} {f}' -p leaselock-python (or -node)" >&2
-            return 1
-        fi
-    done
+    local wheel=(target/built/"$1"/leaselock-*.whl) find_builds=(find "target/$1/release" -name 'libleaselock-*.rlib')
+    if [[ -z $("${find_builds[@]}") || -n $("${find_builds[@]}" -newer "${wheel[0]}") ]]; then
+        echo "The addon for $1 did not reuse the wheel's build of the library: see packaging/build.sh." >&2
+        echo "Compare the features in: cargo tree --all-features -f '{p} {f}' -p leaselock-python (or -node)" >&2
+        return 1
+    fi
 }
 
 # Runs in a subshell, so that none of these programs stays on PATH.

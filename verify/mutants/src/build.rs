@@ -115,25 +115,23 @@ impl Build {
     /// Copies the dependencies that are already built in the repository. Timestamps are preserved
     /// so that Cargo doesn't rebuild them.
     fn reuse_dependencies(&self, profile: &str) -> Result<()> {
-        for folder in ["build", "deps", ".fingerprint"] {
-            let from = self.repository.join(profile).join(folder);
-            let to = self.copy.join(profile).join(folder);
-            if !from.is_dir() {
-                continue;
-            }
+        let from = self.repository.join(profile).join("build");
+        let to = self.copy.join(profile).join("build");
+        if !from.is_dir() {
+            return Ok(());
+        }
 
-            let mut missing = Vec::new();
-            for entry in fs::read_dir(&from)? {
-                let name = entry?.file_name().to_string_lossy().into_owned();
-                let is_program = folder == "deps" && !name.contains('.');
-                if !is_program && !name.contains("leaselock") && !to.join(&name).exists() {
-                    missing.push(name);
-                }
+        // Cargo keeps each package's builds in a folder with the package's name.
+        let mut dependencies = Vec::new();
+        for entry in fs::read_dir(&from)? {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            if !name.contains("leaselock") {
+                dependencies.push(name);
             }
-            if !missing.is_empty() {
-                fs::create_dir_all(&to)?;
-                output_of(Command::new("cp").current_dir(from).arg("-a").args(missing).arg(to))?;
-            }
+        }
+        if !dependencies.is_empty() {
+            fs::create_dir_all(&to)?;
+            output_of(Command::new("cp").current_dir(from).arg("-au").args(dependencies).arg(to))?;
         }
         Ok(())
     }
