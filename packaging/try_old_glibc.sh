@@ -50,7 +50,8 @@ CHECK
 try_npm() {
     local node=$old_linux/bin/node
     mkdir project
-    PATH=$old_linux/bin:$PATH "$here/npm/try.sh" "$packages/node" project >/dev/null
+    # Install with the current Node.js, because npm would skip our packages for the old one.
+    "$here/npm/try.sh" "$packages/node" project >/dev/null
     [[ $(on_old_glibc "$node" --print 'process.report.getReport().header.glibcVersionRuntime') == 2.17 ]] ||
         fail "Node.js does not run on the old glibc"
     [[ $(on_old_glibc "$node" project/lock.cjs "file://$work/locks") == "holds demo" ]] ||

@@ -109,8 +109,14 @@ def install(packages, system):
     Path("package.json").write_text("{}")
     npm = ["npm", "--offline", "--cache=.npm", "--no-audit", "--no-fund", "--loglevel=warn", *system.npm]
     run(*npm, "install", "--save-optional", *(packages / "node").glob("*.tgz"))
-    # npm 10's lock file omits the libc, so this installs both the glibc and musl addons, and the loader must choose.
+    # Some package managers ignore the libc, and install both the glibc and musl addons. The loader must then choose.
+    lock_file = json.loads(Path("package-lock.json").read_text())
+    for package in lock_file["packages"].values():
+        package.pop("libc", None)
+    Path("package-lock.json").write_text(json.dumps(lock_file))
     run(*npm, "ci")
+    addons = list(Path("node_modules").glob("leaselock-*/leaselock.node"))
+    assert len(addons) == (2 if sys.platform == "linux" else 1), addons
     # Copy the worker here, because Node.js resolves packages by searching upwards from the script.
     Path("worker.mjs").write_bytes((WORKERS / "worker.mjs").read_bytes())
     workers["Node.js"] = [*system.node, "worker.mjs"]
