@@ -3,12 +3,21 @@
 Not every Python ships its test suite, so `python/check.sh` runs this file explicitly, or reports that it can't.
 """
 
+import _thread
 from test import lock_tests
 
 import pytest
 
 import leaselock
-from conftest import PATIENCE
+from conftest import PATIENCE, eventually
+
+
+@pytest.fixture(scope="module", autouse=True)
+def background_threads():
+    """Waits for the two threads that the first store starts. CPython's tests would take a late one for a leak."""
+    before = _thread._count()
+    leaselock.open("memory:///")
+    eventually("both threads run", lambda: _thread._count() == before + 2)
 
 
 class FalseAfterTimeout:
