@@ -225,6 +225,8 @@ fn other_google_credentials_are_not_quoted() {
             "audience": "a",
             "subject_token_type": "urn:ietf:params:oauth:token-type:jwt",
             "token_url": "http://SERVER/token",
+            "client_id": "id",
+            "client_secret": "SECRET",
             "credential_source": source,
         });
         in_file(later(), login)
@@ -233,6 +235,10 @@ fn other_google_credentials_are_not_quoted() {
     let in_json = json!({"type": "json", "subject_token_field_name": "value"});
     let unparsable_token =
         federation(json!({"file": "~/token", "format": in_json})).file("token", "SECRET");
+    let exchange = |named| Case {
+        named,
+        ..federation(json!({"file": "~/token", "format": text})).file("token", "identity")
+    };
     let executable = |output: &str| {
         federation(json!({"executable": {"command": "sh ~/print"}}))
             .file("print", &format!("echo '{output}'"))
@@ -257,6 +263,11 @@ fn other_google_credentials_are_not_quoted() {
         federation(json!({"file": "~/token", "format": text}))
             .file("token", "SECRET")
             .response(200, r#"{"access_token":"a","expires_in":"SECRET"}"#),
+        exchange("unknown client").response(
+            400,
+            r#"{"error":"invalid_client","error_description":"unknown client id:SECRET"}"#,
+        ),
+        exchange("credential service 127.0.0.1").response(200, &" ".repeat(2 << 20)),
         executable(r#"{"version":1,"success":true,"token_type":"SECRET"}"#),
         Case {
             named: "its executable",

@@ -4,6 +4,7 @@
 //! I/O of its own.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 // `aws_lc_rs` and `ring` have the same interface. Use whichever one TLS already needs.
 #[cfg(not(feature = "ring"))]
@@ -17,10 +18,11 @@ use reqsign_core::{CommandExecute, CommandOutput, Context, FileRead, HttpSend, S
 use ring::{digest, hmac};
 
 use crate::cloud::credentials::client::CredentialConnector;
-use crate::cloud::credentials::reqsign_errors::own_error;
+use crate::cloud::credentials::reqsign_errors::{explain, own_error};
 use crate::cloud::credentials::{Expiry, program, secret_file, service_client};
 use crate::cloud::settings::Settings;
 use crate::config::redact::shown_program;
+use crate::runtime::mutex::Mutex;
 use crate::runtime::variables::Variables;
 
 /// Creates the context that `reqsign` runs in. `reqsign` itself sees `shown` as its environment.
@@ -92,9 +94,11 @@ impl CommandExecute for Programs {
 }
 
 /// Sends requests to token services and metadata services on behalf of `reqsign`.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::cloud) struct Http {
     client: HttpClient,
+    /// Why the latest request of any clone got no response.
+    failure: Arc<Mutex<Option<String>>>,
 }
 
 impl Http {
@@ -102,7 +106,14 @@ impl Http {
         connector: &CredentialConnector,
         settings: &Settings<K>,
     ) -> Self {
-        Self { client: service_client(connector, settings) }
+        Self { client: service_client(connector, settings), failure: Arc::default() }
+    }
+
+    /// Returns why the latest request got no response, if that's what happened. Google's providers
+    /// replace our error with one that names neither the host nor the cause.
+    #[cfg(feature = "gcp-base")]
+    pub(in crate::cloud) fn take_failure(&self) -> Option<String> {
+        self.failure.lock().take()
     }
 }
 
@@ -114,10 +125,13 @@ impl HttpSend for Http {
         &self,
         request: http::Request<Bytes>,
     ) -> reqsign_core::Result<http::Response<Bytes>> {
+        *self.failure.lock() = None;
         let host = request.uri().host().unwrap_or_default().to_owned();
         let failed = |error: HttpError| {
             let message = format!("no response from the credential service {host}");
-            own_error(message, Some(error.into()))
+            let error = own_error(message, Some(error.into()));
+            *self.failure.lock() = Some(explain(&error));
+            error
         };
 
         let response = self.client.execute(request.map(Into::into)).await.map_err(failed)?;

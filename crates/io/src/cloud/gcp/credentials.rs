@@ -177,6 +177,7 @@ impl Source<GcpCredential> for UserLogin {
 pub(super) struct TokenExchange {
     path: String,
     context: Context,
+    http: Http,
 }
 
 impl TokenExchange {
@@ -186,12 +187,9 @@ impl TokenExchange {
         connector: &CredentialConnector,
     ) -> Self {
         let variables = settings.variables();
-        let context = reqsign::context(
-            variables,
-            reqsign::environment(variables),
-            Http::new(connector, settings),
-        );
-        Self { path: file.path, context }
+        let http = Http::new(connector, settings);
+        let context = reqsign::context(variables, reqsign::environment(variables), http.clone());
+        Self { path: file.path, context, http }
     }
 }
 
@@ -200,7 +198,9 @@ impl Source<GcpCredential> for TokenExchange {
     async fn fetch(&self, _: RefreshReason) -> Result<Fetched<GcpCredential>, String> {
         let path = &self.path;
         let found = FileCredentialProvider::new(path).provide_credential(&self.context).await;
-        let found = found.map_err(|error| format!("{path}: {}", explain(&error)))?;
+        let failure = self.http.take_failure();
+        let found = found
+            .map_err(|error| format!("{path}: {}", failure.unwrap_or_else(|| explain(&error))))?;
 
         // The file is reread on every fetch, so it may have been replaced by a key file.
         let Some(token) = found.as_ref().and_then(Credential::token) else {

@@ -7,6 +7,7 @@
 
 use std::cmp::Reverse;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use http::header::AUTHORIZATION;
 use object_store::client::HttpRequest;
 use url::form_urlencoded;
@@ -83,6 +84,7 @@ pub(in crate::cloud) fn of_login(request: &HttpRequest) -> Vec<String> {
             secrets.push(String::from_utf8_lossy(value.as_bytes()).into_owned());
         }
     }
+    secrets.extend(basic_password(request));
 
     let query = request.uri().query().unwrap_or_default();
     let mut fields: Vec<_> = form_urlencoded::parse(query.as_bytes()).into_owned().collect();
@@ -101,6 +103,14 @@ pub(in crate::cloud) fn of_login(request: &HttpRequest) -> Vec<String> {
         }
     }
     secrets
+}
+
+/// Returns the password of a request with Basic authentication, which a service may echo decoded.
+fn basic_password(request: &HttpRequest) -> Option<String> {
+    let encoded = request.headers().get(AUTHORIZATION)?.as_bytes().strip_prefix(b"Basic ")?;
+    let pair = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
+    let (_, password) = pair.split_once(':')?;
+    Some(password.to_owned())
 }
 
 /// Returns the secrets in a store request: tokens, the encryption key, the SAS signature, and any
