@@ -115,7 +115,7 @@ def install(packages, system):
         package.pop("libc", None)
     Path("package-lock.json").write_text(json.dumps(lock_file))
     run(*npm, "ci")
-    addons = list(Path("node_modules").glob("leaselock-*/leaselock.node"))
+    addons = list(Path("node_modules").glob("leaselock-*/*.node"))
     assert len(addons) == (2 if sys.platform == "linux" else 1), addons
     # Copy the worker here, because Node.js resolves packages by searching upwards from the script.
     Path("worker.mjs").write_bytes((WORKERS / "worker.mjs").read_bytes())
