@@ -118,7 +118,8 @@ impl Recorder for RequestCounter {
             return Counter::noop();
         }
         let labels: Vec<&str> = key.labels().map(Label::value).collect();
-        Counter::from_arc(Arc::clone(self.counts().entry(labels.join(" ")).or_default()))
+        let count = Arc::clone(self.counts().entry(labels.join(" ")).or_default());
+        Counter::from_arc(count)
     }
 
     fn register_gauge(&self, _: &Key, _: &Metadata<'_>) -> Gauge {

@@ -275,7 +275,7 @@ impl fmt::Display for Error {
 }
 
 /// Allows work that returns [`std::io::Result`] to run under a lock. Use
-/// [`std::io::Error::downcast`] to recover the original error.
+/// `std::io::Error::downcast` to recover the original error.
 impl From<Error> for std::io::Error {
     fn from(error: Error) -> Self {
         Self::other(error)
