@@ -66,12 +66,9 @@ test("instanceof recognises the errors of another copy, and nothing else", (t) =
 });
 
 test("the loader gives no advice on bundlers if Node.js forbids addons", () => {
-  const permissions = process.allowedNodeEnvironmentFlags.has("--permission")
-    ? "--permission"
-    : "--experimental-permission";
   const program = `require(${JSON.stringify(require.resolve("leaselock"))})`;
 
-  for (const options of [["--no-addons"], [permissions, "--allow-fs-read=*"]]) {
+  for (const options of [["--no-addons"], ["--permission", "--allow-fs-read=*"]]) {
     const { stderr } = spawnSync(process.execPath, [...options, "-e", program], { encoding: "utf8" });
     const [message] = stderr.match(/^Error: .*/m);
     assert.match(message, /Pass --allow-addons/);

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The `release` suite: checks other operating systems, old compilers, the examples and the packages.
+# The `release` suite: checks other operating systems, old dependencies, the examples and the packages.
 
 step npm-packages "Packs the Node.js package, installs it into an empty project, and lints the result" \
     suite=release
