@@ -409,3 +409,33 @@ fn subscriber_can_read_the_lock_that_an_event_is_about() {
 
     assert!(read.recv_timeout(PATIENCE).unwrap().unwrap().holders.is_empty());
 }
+
+#[test]
+fn caller_can_hold_the_lock_of_the_stream_that_the_subscriber_writes_to() {
+    let (on_begun, begun) = mpsc::channel();
+    let (on_printed, printed) = mpsc::channel();
+    let printing = subscriber(move |fields| {
+        let _ = on_begun.send(fields["target"].clone());
+        let _stream = std::io::stdout().lock();
+        let _ = on_printed.send(format!("{} {}", fields["message"], fields["lock"]));
+    });
+    let fake = FakeStore::with_runtime(TaskRuntime::Dedicated).unwrap();
+    let (first, second) = (fake.store().lock("a"), fake.store().lock("b"));
+
+    // Use another thread, so that a deadlock fails the test rather than hanging it.
+    thread::spawn(move || {
+        let _installed = dispatcher::set_default(&printing);
+        let _stream = std::io::stdout().lock();
+        // Only another thread can report a dropped guard, and it has to wait for the stream.
+        drop(block_on(first.acquire()).unwrap());
+        assert!(begun.iter().any(|target| target.ends_with("released")));
+        block_on(second.with(nothing)).unwrap();
+    });
+
+    let next_line = || printed.recv_timeout(PATIENCE).unwrap();
+    assert_eq!([next_line(), next_line()], ["acquired a", "acquired b"]);
+    // If another test's thread emits the second release, both wait for the stream.
+    let mut releases = [next_line(), next_line()];
+    releases.sort();
+    assert_eq!(releases, ["released a", "released b"]);
+}

@@ -10,20 +10,28 @@
 //!
 //! A caller [flushes](flush) the queue before it emits an event of its own, which keeps the order,
 //! and when a library task has replied to it, because the program may exit next.
+//!
+//! Threads take turns, one event each. A turn can't be a mutex, because the subscriber may be
+//! waiting for the very caller that wants the next turn, for example if that caller has locked
+//! stdout. So an event that takes longer than [`MAX_TURN`] is overtaken.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Condvar, OnceLock, PoisonError};
 use std::thread::{self, Thread};
+use std::time::Duration;
 
 use tracing::field::DisplayValue;
 
 use crate::runtime::mutex::Mutex;
 use crate::runtime::process_local::ProcessLocal;
 use crate::runtime::tasks::THREAD_NAME;
+
+/// How long to wait for another thread's event. A subscriber that isn't blocked takes microseconds.
+const MAX_TURN: Duration = Duration::from_secs(1);
 
 /// The number of events that are queued or being emitted. It only lets [`flush`] return early, so
 /// it does no harm that a forked child may inherit too high a count.
@@ -32,8 +40,8 @@ static UNFINISHED: AtomicUsize = AtomicUsize::new(0);
 static QUEUE: ProcessLocal<Queue> = ProcessLocal::new();
 
 thread_local! {
-    /// Whether this thread has the queue's turn. A subscriber may call the library, which would
-    /// otherwise wait for that turn forever.
+    /// Whether this thread is in [`flush`]. A subscriber may call the library, which would
+    /// otherwise wait for this thread's own turn.
     static IS_FLUSHING: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -41,16 +49,47 @@ type Emit = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 struct Queue {
-    events: Mutex<VecDeque<Emit>>,
-    /// Held by the thread that is emitting the events.
-    turn: Mutex<()>,
+    state: Mutex<State>,
+    turn_ended: Condvar,
     /// Started by the first event. If the system refuses, events wait for the next flush.
     thread: OnceLock<Option<Thread>>,
 }
 
+#[derive(Default)]
+struct State {
+    events: VecDeque<Emit>,
+    turns_taken: u64,
+    /// The number of the turn that the next event has to wait for.
+    current_turn: Option<u64>,
+}
+
 impl Queue {
-    fn pop(&self) -> Option<Emit> {
-        self.events.lock().pop_front()
+    /// Waits until no event is being emitted, and returns the next one with its turn's number.
+    fn take_turn(&self) -> Option<(Emit, u64)> {
+        let mut state = self.state.lock();
+        while let Some(turn) = state.current_turn {
+            let is_same_turn = |state: &mut State| state.current_turn == Some(turn);
+            let waited = self.turn_ended.wait_timeout_while(state, MAX_TURN, is_same_turn);
+            let (relocked, wait) = waited.unwrap_or_else(PoisonError::into_inner);
+            state = relocked;
+            if wait.timed_out() {
+                state.current_turn = None;
+            }
+        }
+
+        let emit = state.events.pop_front()?;
+        state.turns_taken += 1;
+        state.current_turn = Some(state.turns_taken);
+        Some((emit, state.turns_taken))
+    }
+
+    /// Lets the next event begin, unless one has already overtaken `turn`.
+    fn end_turn(&self, turn: u64) {
+        let mut state = self.state.lock();
+        if state.current_turn == Some(turn) {
+            state.current_turn = None;
+            self.turn_ended.notify_all();
+        }
     }
 }
 
@@ -58,14 +97,14 @@ impl Queue {
 pub fn push(emit: impl FnOnce() + Send + 'static) {
     let queue = QUEUE.get_or_init(Queue::default);
     UNFINISHED.fetch_add(1, Ordering::SeqCst);
-    queue.events.lock().push_back(Box::new(emit));
+    queue.state.lock().events.push_back(Box::new(emit));
     if let Some(thread) = queue.thread.get_or_init(start_thread) {
         thread.unpark();
     }
 }
 
-/// Blocks until the queued events have been emitted. Does nothing on the library's own thread, or
-/// while this thread is emitting one of them.
+/// Blocks until the queued events have been emitted or overtaken. Does nothing on the library's own
+/// thread, or while this thread is emitting one of them.
 ///
 /// The caller must not hold the mutex of a record or a lease.
 pub fn flush() {
@@ -76,11 +115,11 @@ pub fn flush() {
         return;
     }
     let queue = QUEUE.get_or_init(Queue::default);
-    let _turn = queue.turn.lock();
-    while let Some(emit) = queue.pop() {
+    while let Some((emit, turn)) = queue.take_turn() {
         // The event may be another caller's, so don't pass on the subscriber's panic.
         let _ = catch_unwind(AssertUnwindSafe(emit));
         UNFINISHED.fetch_sub(1, Ordering::SeqCst);
+        queue.end_turn(turn);
     }
     IS_FLUSHING.set(false);
 }

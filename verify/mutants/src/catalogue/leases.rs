@@ -11,7 +11,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         caught_by: Rust("events", "lease_is_renewed_while_the_subscriber_is_blocked"),
         edits: &[replace(
             "crates/io/src/runtime/log_queue.rs",
-            "queue.events.lock().push_back(Box::new(emit))",
+            "queue.state.lock().events.push_back(Box::new(emit))",
             "emit()",
         )],
     },
