@@ -273,6 +273,7 @@ fn other_google_credentials_are_not_quoted() {
             named: "its executable",
             ..executable(r#"{"version":1,"success":false,"code":"401","message":"SECRET"}"#)
         },
+        Case { named: "PATH", ..executable("SECRET") }.variable("PATH", "~"),
         Case::later(GOOGLE, "metadata service")
             .variable("GCE_METADATA_HOST", "SERVER")
             .variable("GCE_METADATA_IP", "SERVER")

@@ -47,6 +47,7 @@ const EXPLANATIONS: &[(&str, &str)] = &[
     ("failed to parse credential file", "it is not a Google credentials file"),
     ("ALLOW_EXECUTABLES", "to run its executable, set GOOGLE_EXTERNAL_ACCOUNT_ALLOW_EXECUTABLES=1"),
     ("executable credential source timed out", "its executable timed out"),
+    ("could not execute external account", "its executable cannot run: is sh on PATH?"),
     ("reported failure", "its executable reported a failure: run it to see why"),
     ("executable response", "the output of its executable is expired or invalid"),
     ("credential_source", "its credential_source is incomplete or invalid"),
