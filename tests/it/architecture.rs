@@ -337,6 +337,9 @@ fn library_tasks_log_only_through_the_queue() {
     for folder in ["crates/io/src", "crates/check/src", "crates/directory/src"] {
         assert_eq!(offenders(folder, &direct, &[]), [""; 0]);
     }
+    // These parts of `once` log only in the caller's future.
+    let in_callers_future = ["once/mod.rs", "once/periods.rs", "once/run.rs"];
+    assert_eq!(offenders("src/once", &direct, &in_callers_future), [""; 0]);
 }
 
 #[test]
