@@ -173,6 +173,7 @@ impl SelfDeadlock {
 
     /// Resolves once an outer command holds the lock that `request` is waiting for. That can happen
     /// after the wait began, because a quorum keeps trying to acquire its missing members.
+    /// Never resolves without `/proc`, as on macOS, since we can't tell who the holder is.
     pub(crate) async fn wait_for_holder(request: &AcquireRequest, held: &[HeldLock]) -> Self {
         const INTERVAL: Duration = Duration::from_secs(5);
 
