@@ -107,10 +107,9 @@ impl Store {
     /// The store check refuses `object_store_opendal`, so programs that use OpenDAL should open a
     /// URL instead.
     ///
-    /// The `object_store` clients for S3 and Azure use a batch request even to delete a single
-    /// object, and so does the GCS client since 0.14.3. On S3 and GCS, you can turn this off with
-    /// `with_disable_bulk_delete`. On Azure, prefer a URL: a batch request needs write permission
-    /// on the container, and OneLake refuses it.
+    /// The cloud clients of `object_store` use a batch request even to delete a single object. On
+    /// S3 and GCS, you can turn this off with `with_disable_bulk_delete`. On Azure, prefer a URL: a
+    /// batch request needs write permission on the container, and OneLake refuses it.
     ///
     /// With the `ring` feature, building your own cloud client panics if the process doesn't have a
     /// rustls crypto provider yet. Opening a cloud store by URL installs one. Otherwise, first call

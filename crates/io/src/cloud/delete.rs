@@ -99,8 +99,8 @@ impl Provider for Google {
         (HeaderName::from_static("x-goog-if-generation-match"), version.version.as_deref())
     }
 
-    /// Since 0.14.3, `object_store` uses a batch request even for a single object. Batches use a
-    /// separate API outside the bucket's path, which gateways and emulators may not support.
+    /// `object_store` uses a batch request even for a single object. Batches use a separate API
+    /// outside the bucket's path, which gateways and emulators may not support.
     fn plain_delete_url(&self, key: &Path) -> Option<String> {
         use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 

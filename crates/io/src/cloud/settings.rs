@@ -253,8 +253,7 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
 /// `object_store`.
 fn parse_key<K: FromStr + AsRef<str>>(name: &str) -> Option<K> {
     let key: K = name.parse().ok()?;
-    // `object_store` added this flag in 0.14.3. We choose the AWS host ourselves, following boto3's
-    // rules, and the result must not depend on the `object_store` version.
+    // We choose the AWS host ourselves, following boto3's rules.
     if key.as_ref() == "aws_use_dualstack_endpoint" { None } else { Some(key) }
 }
 

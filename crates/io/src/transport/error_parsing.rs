@@ -1,8 +1,8 @@
 //! Extracts the store's response from the text of an error.
 //!
-//! We support `object_store` 0.14.2, which has no public type for the status and body of a failed
-//! request (0.14.3 exports `RetryError`). They only appear in the error message. The message is
-//! also all we get for listings, deletes and user-supplied stores. It looks like this:
+//! `object_store`'s `RetryError` can't replace this. It needs a cloud feature, and has neither the
+//! URL nor the store's error code. The message is also all we get for listings, deletes and
+//! user-supplied stores. It looks like this:
 //!
 //! ```text
 //! Generic S3 error: Error performing PUT https://… in 3ms - Server returned non-2xx status code:
