@@ -416,16 +416,17 @@ fn caller_can_hold_the_lock_of_the_stream_that_the_subscriber_writes_to() {
     let (on_printed, printed) = mpsc::channel();
     let printing = subscriber(move |fields| {
         let _ = on_begun.send(fields["target"].clone());
-        let _stream = std::io::stdout().lock();
+        let _stream = std::io::stderr().lock();
         let _ = on_printed.send(format!("{} {}", fields["message"], fields["lock"]));
     });
     let fake = FakeStore::with_runtime(TaskRuntime::Dedicated).unwrap();
     let (first, second) = (fake.store().lock("a"), fake.store().lock("b"));
 
-    // Use another thread, so that a deadlock fails the test rather than hanging it.
+    // Use another thread, so that a deadlock fails the test rather than hanging it. For the same
+    // reason, leave stdout to the test harness.
     thread::spawn(move || {
         let _installed = dispatcher::set_default(&printing);
-        let _stream = std::io::stdout().lock();
+        let _stream = std::io::stderr().lock();
         // Only another thread can report a dropped guard, and it has to wait for the stream.
         drop(block_on(first.acquire()).unwrap());
         assert!(begun.iter().any(|target| target.ends_with("released")));
