@@ -327,7 +327,7 @@ test("a result that would not come back is missing, but its work is done", async
   const draft = Proxy.revocable({}, {});
   draft.revoke();
   const cases = [
-    [{ paid: [{ at: new Date() }] }, /result\.paid\[0\]\.at is an instance of Date.*encode and decode/],
+    [{ paid: [{ by: new Set() }] }, /result\.paid\[0\]\.by is an instance of Set.*encode and decode/],
     [new Map(), /result is an instance of Map/],
     [new (class Receipt {})(), /instance of Receipt/],
     [Object.create(Object.assign(Object.create(null), { inherited: 1 })), /instance of a class/],
@@ -616,7 +616,7 @@ test("a scheduled job succeeds if its encode throws, and the next period has a r
 test("a scheduled job still fails by the missing result of a key that its work calls", async () => {
   const store = open("memory:///");
   const job = store.oncePer("job", DECADE, { timezone: "UTC" });
-  const work = () => store.once("inner").run(() => new Date());
+  const work = () => store.once("inner").run(() => new Map());
 
   await assert.rejects(job.run(work), ResultMissingError);
 

@@ -49,7 +49,7 @@ test("a scheduled job warns of a result that is not stored only if that looks li
   const job = (key, codec) => store.oncePer(key, "3650d", { timezone: "UTC", ...codec });
 
   await job("date").run(() => new Date());
-  await assert.rejects(store.once("unscheduled").run(() => new Date()));
+  await assert.rejects(store.once("unscheduled").run(() => new Map()));
   assert.equal(await job("codec", { encode: () => assert.fail("no date"), decode: String }).run(() => 7), 7);
 
   await until(() => warnings.length >= 1);

@@ -42,6 +42,8 @@ exactly<LockInfo>()(await once.inspect());
 await once.run(async () => ({ paid: [{ at: new Date() }] }));
 // @ts-expect-error: the same for work that is not async.
 await once.run(() => new Date());
+// @ts-expect-error: and for a decimal, an id or a Temporal type.
+await once.run(returning<{ price: { toJSON(): string } }>());
 // @ts-expect-error: a response is not data.
 await once.run(({ signal }) => fetch("http://localhost", { signal }));
 // @ts-expect-error: nor is one that the work has made.

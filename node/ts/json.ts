@@ -8,8 +8,8 @@ import { isDate } from "node:util/types";
 /**
  * Resolves to `T` if `T` is plain data: strings, numbers, booleans, null, and arrays and objects of those.
  *
- * This lets the compiler reject work that returns a `Date` or a `Response` before the work ever runs. It can't
- * distinguish a plain object from an `Error`, or from an instance of a class that has only public fields.
+ * This lets the compiler reject a result that wouldn't come back with its type, before the work ever runs. A `Date`
+ * would come back as a string, and a `Response` not at all. It can't distinguish a plain object from an `Error`.
  *
  * In a generic wrapper around `once`, constrain `T` to a JSON type. Interfaces don't satisfy such a type, so to accept
  * them too, write:
@@ -66,12 +66,14 @@ export class NotJson extends Error {}
 /** Above the Rust core's nesting limit. This also stops the recursion on cyclic objects. */
 const MAX_DEPTH = 200;
 
-/**
- * @internal Serialises a result. Accepts only values that survive a round trip, except that `undefined` is omitted or
- * becomes null.
- */
+/** @internal Serialises a result. `undefined` is omitted or becomes null, and an instance is replaced by its data. */
 export function resultJson(result: unknown): string {
-  return write(result, "result", []);
+  return write(result, { name: "result", convert: dataOf }, []);
+}
+
+/** @internal Like `resultJson`, but refuses every instance, so that a scheduled job's caller keeps its own value. */
+export function scheduledResultJson(result: unknown): string {
+  return write(result, { name: "result", convert: (value) => value }, []);
 }
 
 /**
@@ -79,19 +81,25 @@ export function resultJson(result: unknown): string {
  * with `toJSON`, and the fields of class instances.
  */
 export function fingerprintJson(request: unknown): string {
-  return write(request, "fingerprint", []);
+  return write(request, { name: "fingerprint", convert: callToJson }, []);
 }
 
-function write(given: unknown, purpose: "result" | "fingerprint", path: (string | number)[]): string {
+interface Purpose {
+  name: "result" | "fingerprint";
+  /** Returns what to write in place of a value, or of any of its members. */
+  convert(value: unknown): unknown;
+}
+
+function write(given: unknown, purpose: Purpose, path: (string | number)[]): string {
   const refuse = (fault: string): never => {
     const steps = path.map((step) => (typeof step === "number" ? `[${step}]` : `.${step}`));
-    throw new NotJson(`${purpose}${steps.join("")} ${fault}`);
+    throw new NotJson(`${purpose.name}${steps.join("")} ${fault}`);
   };
-  if (path.length > MAX_DEPTH) throw new NotJson(`the ${purpose} contains itself, or is nested too deeply`);
+  if (path.length > MAX_DEPTH) throw new NotJson(`the ${purpose.name} contains itself, or is nested too deeply`);
 
-  const isFingerprint = purpose === "fingerprint";
-  const value = isFingerprint && typeof Object(given).toJSON === "function" ? Object(given).toJSON() : given;
-  if (value === null && isDate(given)) return refuse("is an invalid date");
+  const isFingerprint = purpose.name === "fingerprint";
+  const value = purpose.convert(given);
+  if (isDate(given) && callToJson(given) === null) return refuse("is an invalid date");
   if (value === null || value === undefined) return "null";
   if (typeof value === "boolean") return String(value);
   if (Object.is(value, -0) && !isFingerprint) return "-0";
@@ -113,10 +121,49 @@ function write(given: unknown, purpose: "result" | "fingerprint", path: (string 
   // Results keep their key order. Sort fingerprints here, because the Rust core doesn't sort those that have no
   // canonical form.
   for (const name of isFingerprint ? Object.keys(value).sort() : Object.keys(value)) {
-    const member = value[name];
+    const member = (value as Record<string, unknown>)[name];
     if (member !== undefined) members.push(`${JSON.stringify(name)}:${write(member, purpose, [...path, name])}`);
   }
   return `{${members.join(",")}}`;
+}
+
+function callToJson(value: unknown): unknown {
+  return typeof Object(value).toJSON === "function" ? Object(value).toJSON() : value;
+}
+
+/** Matches a number, a hexadecimal id, or an ISO 8601 date, time or duration with Temporal's annotations. */
+const STANDARD_TEXT = /^(?=.*[\da-fA-F])[-+.: \da-fA-FHMPSTWYZ]+(\[.+\])?$/;
+
+/**
+ * Returns the data that an instance stands for: the string of a date, decimal, id or URL, or the fields of a row.
+ * Returns any other value unchanged.
+ */
+function dataOf(value: unknown): unknown {
+  if (Array.isArray(value) || isPlainObject(value) || Object(value) !== value) return value;
+  const instance = Object(value);
+
+  const json = jsonFormOf(instance);
+
+  // A string of any other form may be a stand-in for the value, such as a secret's "[redacted]" or a decimal's "NaN".
+  if (typeof json === "string") return STANDARD_TEXT.test(json) || URL.canParse(json) ? json : value;
+  // A built-in class, such as Buffer, Map or Error, isn't a row, even if it has `toJSON`.
+  if (!hasVisibleFields(instance)) return value;
+  if (isPlainObject(json)) return json;
+  // A method or a getter may reveal private fields, which we can't store.
+  return hasMethods(Object.getPrototypeOf(instance)) ? value : { ...instance };
+}
+
+/** Calls `toJSON`, except on MongoDB's numbers and pg's intervals, which give their standard string in other ways. */
+function jsonFormOf(instance: { _bsontype?: unknown; toJSON?(): unknown; toISOString?(): unknown }): unknown {
+  if (instance._bsontype === "Decimal128" || instance._bsontype === "Long") return String(instance);
+  return instance.toJSON ? instance.toJSON() : instance.toISOString?.();
+}
+
+/** Returns whether the class with this prototype defines or inherits anything beyond what `Object` has. */
+function hasMethods(prototype: object): boolean {
+  const parent = Object.getPrototypeOf(prototype);
+  if (parent === null) return Object.keys(prototype).length > 0;
+  return Reflect.ownKeys(prototype).some((key) => key !== "constructor") || hasMethods(parent);
 }
 
 /**

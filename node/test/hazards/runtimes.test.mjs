@@ -707,7 +707,7 @@ hazard(
       optional: { id: 1 },
       foreign: { ids: [1] },
       parsed: { id: 1 },
-      date: "ResultMissing",
+      date: { at: "1970-01-01T00:00:00.000Z" },
       response: "ResultMissing",
     });
   },
