@@ -7,7 +7,8 @@
 #
 # 1. Create an empty bucket, and an identity that may only list, read, write and delete its objects.
 # 2. Make that identity trust the issuer https://token.actions.githubusercontent.com, but only for the subject of this
-#    repository's environment, such as `repo:OWNER/NAME:environment:aws`.
+#    repository's environment, such as `repo:OWNER@OWNER_ID/NAME@REPOSITORY_ID:environment:aws`. A repository from
+#    before 2026-07-15 may still send the subject without the two numeric ids, as `repo:OWNER/NAME:environment:aws`.
 # 3. Create the environment in the repository's settings, and restrict it to your main branch.
 # 4. Set BUCKET_URL and the variables below on the environment. They aren't secrets, but they do appear in the run's
 #    log.
