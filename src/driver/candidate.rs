@@ -15,13 +15,14 @@ use proto::protocol::expiry::takeover_delay;
 use proto::record::{EndReason, Record};
 use proto::types::holder::Owner;
 
-/// Returns how long the candidate with `config` must wait before it contends for `record`.
+/// Returns how long the candidate with `config` must wait before it contends for `record`. After
+/// a bad term, the standbys get a `head_start` from when the lock is free.
 pub(super) fn pause_before_campaign(
     record: &Record,
     config: &LeaseConfig,
+    head_start: Duration,
     now: WallTime,
 ) -> Duration {
-    let (_, polling_interval) = config.polling.bounds();
     let is_own =
         |owner: &Owner| owner.host == config.owner.host && owner.label == config.owner.label;
 
@@ -31,13 +32,13 @@ pub(super) fn pause_before_campaign(
         if !is_own(&entry.owner) || !is_over {
             return Duration::ZERO;
         }
-        let pause = takeover_delay(entry.ttl) + polling_interval;
+        let pause = takeover_delay(entry.ttl) + head_start;
         return pause.saturating_sub(now.since(entry.renewed_at));
     }
 
     match record.previous() {
         Some(term) if term.ended == EndReason::Failed && is_own(&term.owner) => {
-            polling_interval.saturating_sub(now.since(term.to))
+            head_start.saturating_sub(now.since(term.to))
         }
         _ => Duration::ZERO,
     }

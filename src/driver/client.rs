@@ -416,7 +416,7 @@ impl LockTarget {
     ) -> BoxFuture<'a, Result<LockGuard>> {
         Box::pin(async move {
             self.refuse_endless_wait(wait)?;
-            let outcome = if options.yields_after_failure && wait != Wait::Try {
+            let outcome = if options.is_candidate && wait != Wait::Try {
                 // Boxed so that this rarely used future doesn't bloat every acquisition.
                 Box::pin(self.campaign(options, wait)).await
             } else {
@@ -448,9 +448,10 @@ impl LockTarget {
         let Some(snapshot) = snapshot else { return self.acquire(options, wait).await };
 
         let now = clock.now();
-        let pause = snapshot
-            .record()
-            .map_or(Duration::ZERO, |current| pause_before_campaign(current, &config, now.wall));
+        let (_, head_start) = options.polling.unwrap_or_default().bounds();
+        let pause = snapshot.record().map_or(Duration::ZERO, |current| {
+            pause_before_campaign(current, &config, head_start, now.wall)
+        });
         if pause.is_zero() {
             return self.acquire_after_read(options, wait, true).await;
         }
@@ -462,8 +463,6 @@ impl LockTarget {
             "letting other candidates go first"
         );
         self.client.sleep_until(wait.clamp_to_deadline(now.boot.plus(pause))).await?;
-        // A deadline that has passed would leave no time to take a free lock.
-        let wait = if wait.is_over(clock.now().boot) { Wait::Try } else { wait };
         self.acquire(options, wait).await
     }
 
@@ -501,7 +500,11 @@ impl LockTarget {
             Some(dead_if) => Box::pin(dead_if.acquire(start, &config.owner, wait)).await,
         };
         if outcome.as_ref().is_ok_and(AcquireOutcome::is_contended) {
-            outcome = Box::pin(self.outlast_contention(&config, began)).await;
+            outcome = if wait == Wait::Try {
+                Box::pin(self.outlast_contention(&config, began)).await
+            } else {
+                Err(too_many_conflicts(&self.name))
+            };
         }
         if let Ok(AcquireOutcome::Acquired(guard)) = &outcome {
             guard.state.on_delivered();
@@ -512,8 +515,8 @@ impl LockTarget {
         outcome.inspect(telemetry::report_if_busy)
     }
 
-    /// Continues a call that `began` at this time, and whose first attempt only lost races. See
-    /// [`contention::outlast`].
+    /// Continues a call without a wait that `began` at this time, and whose first attempt only lost
+    /// races. See [`contention::outlast`].
     async fn outlast_contention(
         &self,
         config: &Arc<LeaseConfig>,

@@ -1,4 +1,4 @@
-//! Keeps a call going that has only lost races for the record, so that "busy" is never a guess.
+//! Keeps a call without a wait going while it only loses races, so that "busy" is never a guess.
 //!
 //! The machine limits each attempt, and says whether it ended without seeing the lock busy. A
 //! caller that skips its job when the lock is busy must not do so after such an attempt.
@@ -10,13 +10,13 @@ use proto::types::error::Result;
 
 use crate::driver::outcome::AcquireOutcome;
 
-/// How long a call keeps trying while it only loses races, however short its timeout.
+/// How long a call that doesn't wait keeps trying while it only loses races.
 pub(super) const CONTENTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Repeats `attempt` until it acquires the lock `name`, or sees it busy.
 ///
 /// The attempts must not wait. A timed wait would get through slightly more often, but it would
-/// queue if the lock filled up, and the caller's wait for holders is already over.
+/// queue if the lock filled up, and the caller doesn't want to wait for holders.
 ///
 /// # Errors
 /// Fails with `Unavailable` once `timeout` completes. That cancels the attempt in progress, which

@@ -166,7 +166,7 @@ impl Election {
         // queue too: a standby may wait for months and the order doesn't matter, so it would be
         // wasteful to keep renewing a ticket.
         let mut options = self.options.clone().local_handoff(false).queue(false);
-        options.yields_after_failure = true;
+        options.is_candidate = true;
 
         // Always write a payload. An acquisition without one keeps the stored payload, so observers
         // would see the former leader's address under the new leader's name.
@@ -176,14 +176,15 @@ impl Election {
         self.lock.clone().options(options)
     }
 
-    /// Campaigns until this candidate is elected.
+    /// Campaigns until this candidate is elected. By default, it polls at least every 2 s.
     ///
     /// Once the store has responded, the campaign survives outages of any length. During an outage,
     /// it logs a warning every 30 to 45 s.
     ///
     /// If this candidate's last term failed or reached `max_hold`, it leaves the free lock to the
-    /// standbys for one polling interval, 5 s by default. That also applies after a restart on the
-    /// same host with the same [`owner`](Self::owner).
+    /// standbys for 5 s, or for its longest [polling](LockOptions::polling()) interval if you set
+    /// one. That also applies after a restart on the same host with the same
+    /// [`owner`](Self::owner).
     ///
     /// # Errors
     /// The same as [`Lock::acquire`], except that [`Unavailable`](ErrorKind::Unavailable) is

@@ -21,6 +21,10 @@ use proto::types::holder::Owner;
 
 use crate::inspect::{HolderInfo, this_process};
 
+/// The default for an election's standby. A service has no leader until a standby's next poll, so
+/// a failover takes about half of this interval.
+const STANDBY_POLLING: PollPolicy = PollPolicy::new().max_interval(Duration::from_secs(2));
+
 /// Options for acquiring and holding a lease. Every primitive takes the same options.
 ///
 /// [`Lock`](crate::Lock) has a setter for every option. The other primitives have setters for the
@@ -78,13 +82,13 @@ pub struct LockOptions {
     pub(crate) store_clock: bool,
     /// Whether the lease may be handed off to a waiter in this process without a request.
     pub(crate) local_handoff: bool,
-    /// Whether to let other waiters go first after this owner's hold failed or reached `max_hold`.
-    /// Only for an election's candidates.
-    pub(crate) yields_after_failure: bool,
+    /// Whether this is an election's candidate, which polls more often by default, and lets other
+    /// waiters go first after its hold failed or reached `max_hold`.
+    pub(crate) is_candidate: bool,
     /// Whether the record is one of the library's own, and so has no events.
     pub(crate) is_internal: bool,
     /// How often to poll while the lock is busy.
-    pub(crate) polling: PollPolicy,
+    pub(crate) polling: Option<PollPolicy>,
     /// The callback that a waiter uses to check whether a holder has died.
     pub(crate) dead_if: Option<DeadIf>,
 }
@@ -103,9 +107,9 @@ impl Default for LockOptions {
             queue: true,
             store_clock: true,
             local_handoff: true,
-            yields_after_failure: false,
+            is_candidate: false,
             is_internal: false,
-            polling: PollPolicy::new(),
+            polling: None,
             dead_if: None,
         }
     }
@@ -172,13 +176,14 @@ impl LockOptions {
         self.check_texts()?;
 
         let label = self.owner.clone().unwrap_or_default();
+        let usual_polling = if self.is_candidate { STANDBY_POLLING } else { PollPolicy::new() };
         Ok(LeaseConfig {
             renew_every: if self.auto_renew { timed.renew_every } else { None },
             max_hold: self.max_hold,
             owner: this_process(label, self.note.clone()),
             payload: self.payload.clone(),
             store_clock: self.store_clock,
-            polling: self.polling.check()?,
+            polling: self.polling.unwrap_or(usual_polling).check()?,
             local_handoff: self.allows_local_handoff(),
             may_queue: self.queue,
             fair: self.fair,

@@ -55,7 +55,7 @@ impl Primitive {
             note: _,
             store_clock: _,
             local_handoff: _,
-            yields_after_failure: _,
+            is_candidate: _,
             is_internal: _,
             max_hold: _,
             renew_every,
@@ -67,7 +67,8 @@ impl Primitive {
             dead_if,
         } = options;
 
-        let is_about_waiting = *fair || *polling != PollPolicy::new() || dead_if.is_some();
+        let is_about_waiting =
+            *fair || polling.unwrap_or_default() != PollPolicy::new() || dead_if.is_some();
 
         Some(match self {
             Quorum if is_about_waiting => (

@@ -167,7 +167,7 @@ macro_rules! further_setters {
             ///
             /// Use `PollPolicy::fast()` for a lock that is held for milliseconds, and
             /// `PollPolicy::new().max_interval(…)` for one that is held for hours.
-            polling(polling: proto::lease::PollPolicy) = polling,
+            polling(polling: proto::lease::PollPolicy) = Some(polling),
                 as in "PollPolicy::fast()";
         }
 

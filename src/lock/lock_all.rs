@@ -161,7 +161,14 @@ impl MultiLock {
                         }
                         return Ok(MultiLockGuard { guards: held.into_guards() });
                     }
-                    Ok(Attempt::OneLost) => self.abandon(held, allowance).await,
+                    Ok(Attempt::OneLost) => {
+                        self.abandon(held, allowance).await;
+                        let wait = self.target.wait_without_check(wait, called);
+                        if wait.has_timed_out(self.clock().now().boot) {
+                            let message = "a lock was lost while the others were acquired";
+                            return Err(Error::new(ErrorKind::Unavailable, message));
+                        }
+                    }
                     Err(error) => {
                         self.abandon(held, allowance).await;
                         return Err(error);

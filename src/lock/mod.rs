@@ -193,7 +193,7 @@ impl Lock {
     /// Returns [`Busy`](ErrorKind::Busy) if someone else still holds the lock when the timeout
     /// expires. The error names the [holder](crate::Error::holder). Other errors are the same as
     /// for [`acquire`](Self::acquire), except that an unresponsive store is retried until the
-    /// timeout.
+    /// timeout, as are lost write races. The call then fails with `Unavailable`.
     ///
     /// # Cancel safety
     /// Same as [`acquire`](Self::acquire).

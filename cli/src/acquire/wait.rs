@@ -16,10 +16,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use leaselock::inspect::LockInfo;
-use leaselock::{Holding, Store};
+use leaselock::{Holding, LeasePhase, LossReason, Store};
 
 use crate::acquire::nested::{self, Blocker, SelfDeadlock};
 use crate::acquire::request::{AcquireOutcome, AcquireRequest};
+use crate::acquire::work_end::WorkEnd;
 use crate::clock::{self, Timestamp};
 use crate::output::exit::{self, CliError};
 use crate::output::redact::redact;
@@ -173,9 +174,38 @@ async fn acquire_unless_deadlocked(
     let holding = Holding::new().inherited(held.clone());
     tokio::select! {
         biased;
-        outcome = holding.scope(Box::pin(request.acquire(timeout))) => Ok(outcome?),
+        outcome = holding.scope(Box::pin(acquire_held(request, timeout))) => outcome,
         deadlock = SelfDeadlock::wait_for_holder(request, &held), if timeout.is_none() => {
             Err(deadlock_error(&deadlock))
+        }
+    }
+}
+
+/// Acquires a lease that is still held. If this process was frozen and the lease has run out, no
+/// work was done under it, so we try again for what is left of `timeout`.
+async fn acquire_held(
+    request: &AcquireRequest,
+    timeout: Option<Duration>,
+) -> Result<AcquireOutcome, CliError> {
+    let started = Timestamp::now();
+    let mut time_left = timeout;
+    loop {
+        let guard = match request.acquire(time_left).await? {
+            AcquireOutcome::Acquired(guard) if !guard.is_held() => guard,
+            outcome => return Ok(outcome),
+        };
+        let phase = guard.watch().status().phase;
+        // If the release fails, the lease expires.
+        let _ = guard.release(WorkEnd::Succeeded).await;
+
+        // `--max-hold` would end the next lease too.
+        if let LeasePhase::Lost(reason @ LossReason::MaxHold) = phase {
+            return Err(leaselock::Error::from(reason).into());
+        }
+        time_left = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
+        if time_left == Some(Duration::ZERO) && timeout != time_left {
+            let message = "the lease ran out before it could be used, and --wait has passed";
+            return Err(CliError::new(exit::UNAVAILABLE, message));
         }
     }
 }

@@ -106,6 +106,16 @@ fn watchdog_ends_and_the_done_file_is_deleted() {
 }
 
 #[test]
+fn max_hold_that_ends_before_cmd_can_start_fails_the_call() {
+    let sandbox = Sandbox::new();
+    let calls = ["run --wait 3s a", "run b c", "run --once --wait 3s d"];
+    for call in calls {
+        let line = format!("{call} --max-hold 1ms -- sleep 1000");
+        assert_code(&sandbox.output(&line.split(' ').collect::<Vec<_>>()), 120);
+    }
+}
+
+#[test]
 fn max_hold_stops_cmd() {
     let sandbox = Sandbox::new();
     let output = sandbox.output(&["run", "--max-hold", "1s", "a", "--", "sleep", "1000"]);

@@ -269,6 +269,14 @@ fn signal_stops_the_list_and_the_next_call_goes_on() {
 }
 
 #[test]
+fn item_fails_if_max_hold_ends_before_it_can_start() {
+    let sandbox = Sandbox::new();
+    let output = run_each(&sandbox, &["--max-hold", "1ms"], "a\nb\n", "sleep 1000");
+    assert_code(&output, 123);
+    assert_eq!(report(&output)["failures"].as_array().map(Vec::len), Some(2));
+}
+
+#[test]
 fn item_that_hangs_is_stopped_and_the_others_go_on() {
     let sandbox = Sandbox::new();
     let options = ["--max-hold", BEYOND_STALL_ARG, "--kill-grace", "0s"];

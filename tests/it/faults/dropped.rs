@@ -8,7 +8,7 @@ use leaselock::inspect::LockState;
 use leaselock::{ReleaseOutcome, TaskRuntime};
 use leaselock_test_support::bucket::{Bucket, FailKind};
 use leaselock_test_support::clock::{eventually, eventually_async, run_ready_tasks};
-use leaselock_test_support::timing::SHORT_TTL;
+use leaselock_test_support::timing::{BEYOND_STALL, SHORT_TTL};
 
 use crate::manual_time::{SECOND, TTL, acquire, eventually_free, new_lock, new_world};
 use crate::real_time::{LONG, on, open, wait_for_a_ticket};
@@ -90,8 +90,7 @@ async fn release_continues_after_its_future_is_dropped() {
 async fn renewal_task_of_a_lost_lease_ends_with_its_guard() {
     let objects = Bucket::in_memory();
     let store = open(&objects).await;
-    let guard =
-        store.lock("x").max_hold(Duration::from_millis(1)).acquire().await.expect("acquires");
+    let guard = store.lock("x").max_hold(BEYOND_STALL).acquire().await.expect("acquires");
     tokio::time::timeout(LONG, guard.lost()).await.expect("is lost");
     let watch = guard.watch();
     drop(guard);

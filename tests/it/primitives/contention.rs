@@ -371,7 +371,7 @@ async fn lose_races(
 #[tokio::test(start_paused = true)]
 async fn call_that_only_loses_races_keeps_trying() {
     for call in CALLS {
-        for limit in [Duration::ZERO, ROUND_TRIP * 4] {
+        for limit in [Duration::ZERO, Duration::from_secs(10)] {
             let (error, took) = lose_races(call, limit, Duration::from_millis(3500)).await;
             assert_eq!(error, None);
             assert!(took >= Duration::from_millis(3500), "{took:?}");
@@ -380,13 +380,61 @@ async fn call_that_only_loses_races_keeps_trying() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_that_loses_races_for_five_seconds_is_unavailable() {
+async fn try_that_loses_races_for_five_seconds_is_unavailable() {
     for call in CALLS {
-        for limit in [Duration::ZERO, ROUND_TRIP * 4] {
+        let (error, took) = lose_races(call, Duration::ZERO, Duration::from_secs(3600)).await;
+        assert_eq!((error, took.as_secs()), (Some(ErrorKind::Unavailable), 5));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_that_loses_races_until_its_timeout_is_unavailable() {
+    for (index, call) in CALLS.into_iter().enumerate() {
+        for limit in [1, 200, 500, 2000, 8000].map(Duration::from_millis) {
             let (error, took) = lose_races(call, limit, Duration::from_secs(3600)).await;
-            assert_eq!((error, took.as_secs()), (Some(ErrorKind::Unavailable), 5));
+            assert_eq!(error, Some(ErrorKind::Unavailable), "call {index}, {limit:?}");
+            // A write in flight and its read-back finish, and the call leaves the queue.
+            assert!((limit..=limit + ROUND_TRIP * 7).contains(&took), "call {index}: {took:?}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn shortest_timeout_gets_a_free_lock_after_a_wrong_guess() {
+    for call in CALLS {
+        let (world, limit) = (new_world(), Duration::from_millis(1));
+        let (store, other) = (world.process().await, world.process().await);
+        for store in [&store, &other, &store] {
+            // The last call assumes that the record is as this process left it.
+            call(store, limit).await.expect("is free");
+            world.clock.pass(ROUND_TRIP * 4).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn timeouts_hold_on_a_semaphore_that_many_processes_race_for() {
+    let (world, limit) = (new_world(), Duration::from_millis(500));
+    let mut calls = Vec::new();
+    for store in join_all((0..PROCESSES).map(|_| world.process())).await {
+        let permit = store.semaphore("x", 50).permits(1);
+        // Get the store check out of the way.
+        permit.acquire().await.expect("is free").release().await.expect("releases");
+        for number in 0..50 {
+            let (permit, clock) = (permit.clone(), &world.clock);
+            calls.push(async move {
+                clock.pass(Duration::from_millis(200) * number).await;
+                let (result, took) = clock.timed(permit.acquire_timeout(limit)).await;
+                (result.err().map(|error| error.kind()), took)
+            });
+        }
+    }
+
+    let (errors, times): (Vec<_>, Vec<_>) = join_all(calls).await.into_iter().unzip();
+
+    assert!(errors.contains(&None) && errors.contains(&Some(ErrorKind::Unavailable)));
+    let longest = times.into_iter().max().expect("has calls");
+    assert!(longest <= limit + ROUND_TRIP * 10, "{longest:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -513,7 +513,7 @@ async fn stopped_leader_finishes_its_batch_and_the_next_needs_no_ttl() {
     world.clock.pass(SECOND * 15).await;
     assert!(!leader.task.is_finished() && standby.batches_begun() == 0, "the batch goes on");
 
-    // The batch ends within 4 s, and a standby polls at least every 5 s.
+    // The batch ends within 4 s, and a standby polls at least every 2 s.
     world.clock.pass(SECOND * 10).await;
     assert_eq!(leader.output().expect("stops"), Some(1));
     assert_eq!(standby.batches_begun(), 1);

@@ -8,7 +8,7 @@ use leaselock::{Error, ErrorKind, LockOptions};
 use leaselock_test_support::world::World;
 
 const SECOND: Duration = Duration::from_secs(1);
-const POLLING_INTERVAL: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_secs(5);
 /// By this time, a standby has slowed down to its longest polling interval.
 const TERM: Duration = Duration::from_secs(200);
 
@@ -61,7 +61,7 @@ async fn standby_wins_after_max_hold() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lone_candidate_leads_again_after_one_polling_interval() {
+async fn lone_candidate_leads_again_after_five_seconds() {
     let world = World::new();
     let election = candidate(&world, "only").await;
     fail_a_term(&election).await;
@@ -70,7 +70,7 @@ async fn lone_candidate_leads_again_after_one_polling_interval() {
     leadership.expect("leads").resign().await.expect("resigns");
     let (leadership, after_success) = world.clock.timed(election.campaign()).await;
 
-    assert!(paused.abs_diff(POLLING_INTERVAL) < SECOND, "{paused:?}");
+    assert!(paused.abs_diff(PAUSE) < SECOND, "{paused:?}");
     assert!(leadership.is_ok() && after_success < SECOND, "{after_success:?}");
 }
 

@@ -46,6 +46,7 @@ mod take_over;
 mod testing;
 mod testing_page;
 mod testing_paused;
+mod time_limits;
 mod timeouts;
 mod waiters;
 mod waiting;

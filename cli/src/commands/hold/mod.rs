@@ -117,53 +117,47 @@ impl Holder<'_> {
         let timeout = args.busy.timeout();
         let quiet = self.global.quiet;
 
-        let ended = loop {
-            let signals = &mut self.signals;
-            let outcome = tokio::select! {
-                biased;
-                // The program has exited or given up. Nothing would release the lock if we got it
-                // now, so also undo any acquisition that's in flight.
-                _ = self.pipes.next_line() => {
-                    self.inform(
-                        "not acquired: a line arrived or a pipe closed before the event `held`",
-                    );
-                    wait::shut_down(&stores, &mut self.signals, wait::WITHDRAWAL_TIMEOUT).await;
-                    return Ok(exit::BUSY);
-                }
-                outcome = wait::acquire(&stores, &request, timeout, signals, quiet) => outcome,
-            };
-
-            match outcome {
-                // The lease has already ended, for example because this process was frozen after
-                // acquiring it. The program hasn't been told about it yet, so instead of reporting
-                // a loss, drop the guard and retry with a fresh timeout.
-                Ok(AcquireOutcome::Acquired(guard)) if !guard.is_held() => {}
-                Ok(AcquireOutcome::Acquired(guard)) => {
-                    // Without a last line the lock must not be released, even if we panic. Dropping
-                    // the guard or shutting down the stores would release it, so we use
-                    // `ManuallyDrop` and return early, skipping the shutdown below.
-                    let guard = ManuallyDrop::new(guard);
-                    let Some(line) = self.serve(&guard).await else { return Ok(exit::LOST) };
-
-                    let ended = self.end_hold(ManuallyDrop::into_inner(guard), line).await;
-                    // A quorum doesn't wait for the first store check on its slower stores. Exiting
-                    // would abort those checks, and the next run would have to start them again.
-                    wait::finish_checks(&stores, &mut self.signals, quiet).await;
-                    break ended;
-                }
-                // The `--once` work has already succeeded, so there's nothing to hold.
-                Ok(AcquireOutcome::Done(done)) => {
-                    self.pipes.send(events::done(&done));
-                    break Ok(0);
-                }
-                Ok(AcquireOutcome::Busy(info)) => {
-                    self.pipes.send(events::busy(&request, &info));
-                    break Ok(nested::exit_code_if_busy(&self.name, args.busy.exit_code()));
-                }
-                // `wait::acquire` has already shut down the stores.
-                Ok(AcquireOutcome::Interrupted(signal)) => return Ok(exit::for_signal(signal)),
-                Err(failure) => break Err(failure),
+        let signals = &mut self.signals;
+        let outcome = tokio::select! {
+            biased;
+            // The program has exited or given up. Nothing would release the lock if we got it
+            // now, so also undo any acquisition that's in flight.
+            _ = self.pipes.next_line() => {
+                self.inform(
+                    "not acquired: a line arrived or a pipe closed before the event `held`",
+                );
+                wait::shut_down(&stores, &mut self.signals, wait::WITHDRAWAL_TIMEOUT).await;
+                return Ok(exit::BUSY);
             }
+            outcome = wait::acquire(&stores, &request, timeout, signals, quiet) => outcome,
+        };
+
+        let ended = match outcome {
+            Ok(AcquireOutcome::Acquired(guard)) => {
+                // Without a last line the lock must not be released, even if we panic. Dropping
+                // the guard or shutting down the stores would release it, so we use
+                // `ManuallyDrop` and return early, skipping the shutdown below.
+                let guard = ManuallyDrop::new(guard);
+                let Some(line) = self.serve(&guard).await else { return Ok(exit::LOST) };
+
+                let ended = self.end_hold(ManuallyDrop::into_inner(guard), line).await;
+                // A quorum doesn't wait for the first store check on its slower stores. Exiting
+                // would abort those checks, and the next run would have to start them again.
+                wait::finish_checks(&stores, &mut self.signals, quiet).await;
+                ended
+            }
+            // The `--once` work has already succeeded, so there's nothing to hold.
+            Ok(AcquireOutcome::Done(done)) => {
+                self.pipes.send(events::done(&done));
+                Ok(0)
+            }
+            Ok(AcquireOutcome::Busy(info)) => {
+                self.pipes.send(events::busy(&request, &info));
+                Ok(nested::exit_code_if_busy(&self.name, args.busy.exit_code()))
+            }
+            // `wait::acquire` has already shut down the stores.
+            Ok(AcquireOutcome::Interrupted(signal)) => return Ok(exit::for_signal(signal)),
+            Err(failure) => Err(failure),
         };
 
         // Otherwise a ticket, or an entry in a quorum's slow store, would linger until it expired.

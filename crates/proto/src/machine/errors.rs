@@ -1,6 +1,9 @@
 //! Errors that the machine reports about a record. Primitives that change a record without a lease
 //! report the same errors, so each message is defined once, here.
 
+use std::time::Duration;
+
+use crate::lease::LossReason;
 use crate::record::{Kind, RecordError};
 use crate::types::error::{Error, ErrorKind};
 use crate::types::text::operand;
@@ -10,6 +13,14 @@ use crate::types::text::operand;
 pub fn too_many_conflicts(name: &str) -> Error {
     let message = format!("other processes kept changing the record of {name:?}");
     Error::new(ErrorKind::Unavailable, message)
+}
+
+/// The error when acquiring `name` took longer than the caller's `max_hold`.
+pub(crate) fn max_hold_used_up(name: &str, max_hold: Duration) -> Error {
+    let message = format!("the maximum hold of {max_hold:?} ended while {name:?} was acquired");
+    Error::new(ErrorKind::Lost, message)
+        .with_detail(LossReason::MaxHold)
+        .with_hint("raise the maximum hold: it has to cover a write to the store, and the work")
 }
 
 /// The error when the caller `wanted` one kind of record under `name`, but `found` another.

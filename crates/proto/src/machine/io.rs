@@ -138,6 +138,11 @@ impl Wait {
         }
     }
 
+    /// Whether the wait has a deadline that has passed by `now`. No new attempt may start then.
+    pub fn has_timed_out(self, now: BootTime) -> bool {
+        self != Self::Try && self.is_over(now)
+    }
+
     /// Whether the caller has stopped waiting by `now`.
     pub fn is_over(self, now: BootTime) -> bool {
         match self {

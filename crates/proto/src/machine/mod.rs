@@ -842,7 +842,7 @@ impl RecordMachine {
         if let WriteOutcome::Conflict(read) = &outcome
             && let Some(winner) = &read.record
         {
-            self.acquirers.on_any_write_conflict(&self.snapshot, winner, cx.now.boot);
+            self.acquirers.on_any_write_conflict(&self.snapshot, winner);
         }
 
         // Leases and acquisitions get the outcome before the new snapshot. Otherwise a lease

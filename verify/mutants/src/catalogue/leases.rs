@@ -274,8 +274,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace(
             "src/election/mod.rs",
-            "options.yields_after_failure = true",
-            "options.yields_after_failure = false",
+            "options.is_candidate = true",
+            "options.is_candidate = false",
         )],
     },
 ];

@@ -492,14 +492,9 @@ impl Acquirers {
 
     /// Called when any write by this process conflicts. The write was based on `snapshot`, and
     /// `winner` is the record found instead.
-    pub(super) fn on_any_write_conflict(
-        &mut self,
-        snapshot: &Snapshot,
-        winner: &Record,
-        now: BootTime,
-    ) {
+    pub(super) fn on_any_write_conflict(&mut self, snapshot: &Snapshot, winner: &Record) {
         for acquire in &mut self.pending {
-            acquire.on_any_write_conflict(snapshot, winner, now);
+            acquire.on_any_write_conflict(snapshot, winner);
         }
     }
 
@@ -519,7 +514,7 @@ impl Acquirers {
         // fit retry immediately, and could keep losing in lockstep forever. So from the second
         // conflict on, they back off for a random time and then read again.
         let conflicts = self.retry.on_conflict();
-        if conflicts >= 2 && !self.pending.iter().all(PendingAcquire::must_report_busy) {
+        if conflicts >= 2 && !self.pending.iter().all(|it| it.must_report_busy(cx.now.boot)) {
             let pause = RETRYING.pause(conflicts - 2, cx.env.rng());
             let is_too_long = |it: &PendingAcquire| it.request().wait.is_over(cx.after(pause));
             let would_outlast_a_wait = self.pending.iter().any(is_too_long);

@@ -26,6 +26,7 @@ use std::time::Duration;
 use crate::machine::acquire::outage::{FailureStreak, tolerated_outage};
 use crate::machine::cleanup::{Cleanup, SideEffects};
 use crate::machine::context::Context;
+use crate::machine::errors::max_hold_used_up;
 use crate::machine::in_flight::{InFlight, RequestStart};
 use crate::machine::io::{AcquireRequest, Event, Grant, Reply, Role, Wait};
 use crate::machine::leases::HeldLease;
@@ -72,8 +73,8 @@ pub(in crate::machine) struct PendingAcquire {
     failures: Option<FailureStreak>,
     /// How many of this process's writes have conflicted since the acquisition began.
     conflicts: u32,
-    /// Whether the acquisition lost its last race after its wait ended, and must not write again.
-    must_report_busy: bool,
+    /// Whether the acquisition has lost a race that it must not repeat once its wait is over.
+    has_lost_last_race: bool,
     /// Whether the call has seen that it couldn't have the lock: there was no capacity, or a waiter
     /// ahead couldn't be served.
     has_seen_busy: bool,
@@ -140,7 +141,7 @@ impl PendingAcquire {
             renews_in: request.config.until_renewal(cx.env.rng()),
             failures: None,
             conflicts: 0,
-            must_report_busy: false,
+            has_lost_last_race: false,
             has_seen_busy: false,
             releases_written_until: None,
             waiter: Waiter::default(),
@@ -245,13 +246,16 @@ impl PendingAcquire {
         self.has_seen_busy
     }
 
+    /// Called when the acquisition finds that it has to wait. Like any waiter, it then gets a last
+    /// attempt at its deadline.
     pub(super) fn on_busy_seen(&mut self) {
         self.has_seen_busy = true;
+        self.has_lost_last_race = false;
     }
 
     /// Whether the acquisition must end with [`Reply::Busy`], even if there is capacity.
-    pub(super) fn must_report_busy(&self) -> bool {
-        self.must_report_busy
+    pub(super) fn must_report_busy(&self, now: BootTime) -> bool {
+        self.has_lost_last_race && self.request.wait.is_over(now)
     }
 
     /// Whether this reader or request for permits doesn't wait, but has been trying for so long
@@ -277,30 +281,29 @@ impl PendingAcquire {
     /// Counts a conflict: a write based on `snapshot` lost to `winner`. The write may be another
     /// task's, which kept this acquisition from writing.
     ///
-    /// A caller whose wait is over gets one more attempt, but a distant caller could lose and
-    /// repeat that attempt forever. An exclusive caller therefore gives up if another process held
-    /// the lock during the call, which makes "busy" a true answer. A shared caller may have had
-    /// capacity all along, so it tolerates several conflicts, and its reply then says that it only
-    /// lost races.
-    pub(super) fn on_any_write_conflict(
-        &mut self,
-        snapshot: &Snapshot,
-        winner: &Record,
-        now: BootTime,
-    ) {
+    /// A caller with a timeout retries only until its deadline. But a write on a snapshot from
+    /// before the call was just a guess, and doesn't use up the caller's first attempt.
+    ///
+    /// A distant caller that doesn't wait could lose and retry forever. If it's exclusive, it
+    /// therefore gives up once another process has held the lock during the call, which makes
+    /// "busy" a true answer. A shared caller may have had capacity all along, so it tolerates
+    /// several conflicts, and its reply then says that it only lost races.
+    pub(super) fn on_any_write_conflict(&mut self, snapshot: &Snapshot, winner: &Record) {
         self.conflicts += 1;
 
         let counter = snapshot.record().map(|record| record.token);
         let past = winner.history.iter().map(|hold| hold.token);
         let mut tokens = winner.holders.iter().map(|entry| entry.token).chain(past);
-        let was_taken = snapshot.was_requested_after(self.started_op)
-            && tokens.any(|token| Some(token) > counter);
+        let was_attempt = snapshot.was_requested_after(self.started_op);
+        let was_taken = was_attempt && tokens.any(|token| Some(token) > counter);
 
         let was_busy = was_taken && self.request.access.mode == Mode::Exclusive;
         self.has_seen_busy |= was_busy;
-        if self.request.wait.is_over(now) && (was_busy || self.conflicts >= MAX_CONFLICTS) {
-            self.must_report_busy = true;
-        }
+        self.has_lost_last_race |= match self.request.wait {
+            Wait::Try => was_busy || self.conflicts >= MAX_CONFLICTS,
+            Wait::Until(_) => was_attempt,
+            Wait::Forever => false,
+        };
     }
 
     pub(super) fn releases_written_until(&self) -> Option<BootTime> {
@@ -466,7 +469,7 @@ impl PendingAcquire {
                 && let Some(own) = self.own_entry(record, entry, tickets, cx)
                 && self.is_ready(own, cx)
             {
-                return Resolution::Granted(own);
+                return self.grant_unless_used_up(name, own, cx.now);
             }
         }
 
@@ -478,7 +481,8 @@ impl PendingAcquire {
                 && !(self.request.is_run() && record.done.is_some())
                 && record.entry(self.id()).is_none()
         };
-        if self.must_report_busy
+        if self.has_lost_last_race
+            && self.poll_wait_is_over(cx)
             && self.request.role == Role::Single
             && record.is_some_and(has_nothing_to_report)
         {
@@ -490,6 +494,24 @@ impl PendingAcquire {
             return Resolution::Failed(Error::new(ErrorKind::Unavailable, message));
         }
         Resolution::Undecided
+    }
+
+    /// Fails if acquiring `own` took all of `max_hold`, as another attempt probably would too. A
+    /// guard would start out lost, and leave its entry to expire, whereas a cleanup removes it.
+    fn grant_unless_used_up<'r>(
+        &self,
+        name: &str,
+        own: OwnEntryInRecord<'r>,
+        now: ClockReading,
+    ) -> Resolution<'r> {
+        // Under a ticket, the hold begins only with the grant.
+        let is_used_up = |max_hold: &Duration| {
+            own.entry.ticket.is_none() && now.since(own.valid_from) >= *max_hold
+        };
+        match self.request.config.max_hold.filter(is_used_up) {
+            Some(max_hold) => Resolution::Failed(max_hold_used_up(name, max_hold)),
+            None => Resolution::Granted(own),
+        }
     }
 
     /// Whether `record` has the kind that the caller asked for, and accepts the caller's limit.

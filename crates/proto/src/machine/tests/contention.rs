@@ -102,6 +102,32 @@ fn pause_for_a_priority_ticket_is_contended() {
 }
 
 #[test]
+fn pause_for_a_priority_ticket_ends_at_the_deadline() {
+    let mut talk = Conversation::new();
+    let deadline = later(SECOND / 2);
+    let op = talk.begin(AcquireRequest { wait: Wait::Until(deadline.boot), ..reader(1) });
+
+    assert!(talk.lose_until_reply(op, &wanted_rwlock(), &[priority(START)]));
+    assert_eq!(talk.now, deadline);
+}
+
+#[test]
+fn no_write_follows_a_lost_race_after_the_deadline() {
+    let deadline = later(SECOND / 2);
+    let request = permit(1, 9, Wait::Until(deadline.boot));
+    let record = Record::free(request.kind, request.access.limit, token(7));
+    let mut talk = Conversation::new();
+    let op = talk.begin(request);
+
+    talk.lose_until(&record, &[], |talk, action| {
+        assert!(talk.now.boot < deadline.boot || !matches!(action, Some(Action::Write(_))));
+        talk.reply_to(op)
+    });
+
+    assert_eq!(talk.now, deadline);
+}
+
+#[test]
 fn waiting_writer_behind_a_priority_ticket_makes_the_lock_busy_at_once() {
     let mut talk = Conversation::new();
     let op = talk.begin(reader_that_does_not_wait(1));

@@ -204,10 +204,7 @@ impl Decider<'_> {
     fn note_if_busy(&mut self, cx: &Context<'_>) {
         let AcquireRequest { wait, access, .. } = *self.acquire.request();
         let snapshot = self.view.snapshot;
-        if wait == Wait::Forever
-            || self.acquire.has_seen_busy()
-            || !snapshot.was_requested_after(self.acquire.started_op())
-        {
+        if wait == Wait::Forever || !snapshot.was_requested_after(self.acquire.started_op()) {
             return;
         }
         let is_full =
@@ -371,7 +368,7 @@ impl Decider<'_> {
             return Next::Finish(Ok(Reply::Free(snapshot.clone().into())));
         }
 
-        if self.acquire.must_report_busy() {
+        if self.acquire.must_report_busy(cx.now.boot) {
             return Next::Finish(Ok(self.acquire.reply_after_conflicts(snapshot, cx.now.boot)));
         }
 

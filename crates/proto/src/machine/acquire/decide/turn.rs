@@ -393,7 +393,7 @@ impl Decider<'_> {
             if !self.batch.is_empty() {
                 return Some(Next::Sleep);
             }
-            if earlier.has_priority() {
+            if earlier.has_priority() && !self.acquire.request().wait.has_timed_out(cx.now.boot) {
                 let pause = grace(cx) * PRIORITY_WAIT_GRACES;
                 let until = self.acquire.waiter_mut().0.on_paused(cx.now.boot).plus(pause);
                 if cx.now.boot < until {
