@@ -17,6 +17,7 @@ from __future__ import annotations
 from . import _leaselock
 from ._arguments import DICTS
 from ._calls import checked
+from ._json_form import is_pydantic, pydantic_forms
 from ._public_names import without_annotations
 from .errors import InvalidName
 
@@ -220,16 +221,35 @@ def fingerprint_json(request: Any) -> str:
         return str(request)
     if request is None or isinstance(request, (str, int, float)):
         return json.dumps(request)
-    return fingerprint_json(_plain(request))
+    try:
+        return fingerprint_json(_plain(request))
+    except TypeError:
+        if not is_pydantic(request):
+            raise
+    return fingerprint_json(_merged(*pydantic_forms(request)))
+
+
+def _merged(dumped: Any, written: Any) -> Any:
+    """Merge a model's two `pydantic_forms`, using the JSON form only for parts such as a URL, which have no other."""
+    import decimal
+
+    if isinstance(dumped, DICTS) and isinstance(written, DICTS) and len(dumped) == len(written):
+        return dict(zip(written, map(_merged, dumped.values(), written.values()), strict=True))
+    if isinstance(dumped, (list, tuple)) and isinstance(written, list) and len(dumped) == len(written):
+        return list(map(_merged, dumped, written))
+    if isinstance(dumped, (set, frozenset)) and isinstance(written, list):  # The order differs between processes.
+        return sorted(written, key=fingerprint_json)
+    return dumped if isinstance(dumped, (str, int, float, decimal.Decimal)) or has_fixed_form(dumped) else written
 
 
 def _plain(value: Any) -> Any:
     """Convert a value that JSON doesn't support, for use in a fingerprint.
 
     There's no fallback to `str` or `repr`, which could differ for equal
-    requests.
+    requests. Stored digests depend on these forms, so they must never change.
     """
     import dataclasses
+    import datetime
     import enum
     import numbers
 
@@ -237,7 +257,7 @@ def _plain(value: Any) -> Any:
         return value.value
     if isinstance(value, numbers.Integral):  # A NumPy integer.
         return int(value)
-    if has_fixed_form(value):
+    if has_fixed_form(value) or isinstance(value, datetime.time):
         return str(value)
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return dataclasses.asdict(value)

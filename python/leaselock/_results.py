@@ -2,11 +2,11 @@
 
 Later callers get the value decoded from the record. If it differed from the first caller's, a program would behave
 differently on a retry. So we store a result only after checking that it round-trips, and give the first caller the
-decoded value too. For types that JSON lacks, users supply their own conversions with the `encode` and `decode` options.
-The first caller then keeps its own value.
+decoded value too. A type such as a date is first converted to its `json_form`. To keep their types, users supply their
+own conversions with the `encode` and `decode` options. The first caller then keeps its own value.
 
-Few programs need a scheduled job's result. If it can't be stored, the job still succeeds, and later callers in the same
-period get an `Unstored`.
+Few programs need a scheduled job's result, so it isn't converted. If it can't be stored as it is, the job still
+succeeds, and later callers in the same period get an `Unstored`.
 
 The second half of this file, starting at `refuse_unstorable`, checks the work's return annotation before it runs.
 """
@@ -20,6 +20,7 @@ import types
 
 from ._arguments import DICTS, NotJson, to_json
 from ._calls import from_json
+from ._json_form import json_form
 from ._leaselock import quoted
 from ._outcomes import describe
 from ._threads import WARNING, log
@@ -47,19 +48,20 @@ class RoundTripError(ValueError):
     """A result would come back changed. The message names only types."""
 
 
-def encode_result(result: Any, options: Options) -> str:
+def encode_result(result: Any, options: Options, is_scheduled: bool) -> str:
     """Return the JSON text to record for `result`.
 
-    Raises if later callers wouldn't get an equal value. For example, JSON has no `Decimal`, and turns tuples into
-    lists.
+    Raises if later callers wouldn't get an equal value. For example, JSON has no sets, and turns keys into strings.
     """
     encode = options.get("encode")
+    if encode is None and not is_scheduled:
+        result = json_form(result)
     written = to_json(result if encode is None else encode(result))
     restored = decode_result(written, options)
     if encode is None:
         if restored == result:
             return written
-        raise RoundTripError("it would not come back equal, as when JSON turns tuples into lists and keys into strings")
+        raise RoundTripError("it would not come back equal, as when JSON turns keys into strings")
 
     # `==` alone is too strict. Many classes, such as Django's responses, compare by identity, which also breaks
     # equality for a list or dataclass that contains one. So we also accept `restored` if it encodes to the same JSON as
@@ -109,7 +111,8 @@ def is_unstorable_result_error(error: BaseException, options: Options) -> bool:
     The user's own conversions can reject a result with any `Exception`. With the `encode` option, we can therefore
     recognise a cancellation only if it isn't an `Exception`, like `KeyboardInterrupt`.
     """
-    return isinstance(error, (TypeError, ValueError, RecursionError) if options.get("encode") is None else Exception)
+    refusals = (TypeError, ValueError, RecursionError, ResultMissing)  # The result may contain an `Unstored`.
+    return isinstance(error, refusals if options.get("encode") is None else Exception)
 
 
 def warn_of_failed_encoding(key: str, error: BaseException) -> None:
@@ -127,11 +130,11 @@ def _canonical(text: str) -> str:
 
 
 def refuse_unstorable(work: Callable[..., Any]) -> None:
-    """Raise `TypeError` if `work` is annotated as returning something that JSON can't store.
+    """Raise `TypeError` if `work` is annotated as returning a type that JSON lacks.
 
-    Such work would run, and then this caller and every later one would get `ResultMissing`. It's better to fail before
-    the first payment. A false positive would break a working program, though, so any type that we can't resolve or
-    don't recognise counts as storable.
+    Such work would run, and then every caller would get another type than the declared one, or `ResultMissing`. It's
+    better to fail before the first payment. A false positive would break a working program, though, so any type that we
+    can't resolve or don't recognise counts as storable.
     """
     function = _function_of(work)
     try:
@@ -144,7 +147,7 @@ def refuse_unstorable(work: Callable[..., Any]) -> None:
     if culprit is not None:
         raise TypeError(
             f"{function.__qualname__} is declared to return {culprit}, which does not survive a JSON round trip, so "
-            "its work would be done and its result lost: pass encode and decode, or return plain dicts and lists"
+            "its callers would not get that type: pass encode and decode, or return plain dicts and lists"
         )
 
 

@@ -13,6 +13,7 @@ import itertools
 
 from ._arguments import DICTS
 from ._caller import get_if_imported
+from ._unstored import Unstored
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -197,7 +198,7 @@ def _parts_of(result: Any, members_of: Callable[[Iterable[Any]], list[Any]] = li
     entered = set()
     # `parts` grows during the loop, which visits the new members too.
     for part in parts:
-        if isinstance(part, collection_types) and id(part) not in entered:
+        if isinstance(part, collection_types) and not isinstance(part, Unstored) and id(part) not in entered:
             entered.add(id(part))
             members = members_of(part)
             if isinstance(part, DICTS):

@@ -45,6 +45,7 @@ if sys.platform == "win32":
         "test_decorator_order.py",
         "test_file_descriptors.py",
         "test_greenlets.py",
+        "test_json_form.py",
         "test_minimal_client.py",
         "test_numpy.py",
         "test_one_host.py",

@@ -48,15 +48,12 @@ def nested(depth):
 
 
 UNSTORABLE = {
-    "Decimal": {"amount": Decimal("9.99")},
-    "datetime": datetime.datetime(2026, 11, 22),
-    "UUID": uuid.UUID(int=7),
-    "dataclass": Receipt(Decimal(5)),
+    "set": {"sizes": {1}},
+    "timedelta": datetime.timedelta(1),
     "bytes": b"x",
     "NaN": float("nan"),
     "too large": "x" * 70_000,
     "beyond every float": [10**400],
-    "tuple": (1, 2),
     "numbers as keys": {1: "a"},
     "half a character": "\ud800",
     "contains itself": circle(),
