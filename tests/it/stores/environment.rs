@@ -125,6 +125,8 @@ fn variables_of_the_process_do_not_reach_a_store_that_has_its_own() {
     assert_pass(tests.arg("stores::environment::variables::").envs(misleading));
 }
 
+mod foreign_variables;
+
 mod variables {
     use super::*;
 

@@ -131,6 +131,8 @@ async fn spellings_of_a_bucket_at_cloudflare_lead_to_one_record() {
         "https://account.r2.cloudflarestorage.com/{b}{p}",
         "https://account.r2.cloudflarestorage.com/{b}{p}?virtual_hosted_style_request=true",
         "s3://{b}{p}?endpoint=https://account.r2.cloudflarestorage.com",
+        "s3://{b}{p}?endpoint=https://account.r2.cloudflarestorage.com/{b}",
+        "s3://{b}{p}?endpoint=https://account.r2.cloudflarestorage.com/{b}/&virtual_hosted_style_request=1",
     ];
     let server = [
         "https://account.r2.cloudflarestorage.com/{b}/",
@@ -166,6 +168,21 @@ async fn spellings_of_a_container_at_azure_lead_to_one_record() {
 
 #[tokio::test]
 #[ignore = "needs openssl"]
+async fn endpoint_at_azure_may_name_the_container() {
+    let at_azure = [
+        "az://{b}{p}?account_name=team&endpoint=https://team.blob.core.windows.net/{b}",
+        "az://{b}{p}?connection_string=BlobEndpoint=https://team.blob.core.windows.net/{b}/",
+        "abfss://{b}@team.dfs.core.windows.net{p}?connection_string=BlobEndpoint=https://team.dfs.core.windows.net/{b}",
+    ];
+    let server = ["https://team.blob.core.windows.net/{b}/"];
+    assert_one_record(&at_azure, &["lake", "team"], &server).await;
+
+    let at_an_emulator = ["az://{b}{p}?connection_string=BlobEndpoint=http://store.test/team/{b}"];
+    assert_one_record(&at_an_emulator, &["lake", "team"], &["http://store.test/team/{b}/"]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs openssl"]
 async fn spellings_of_a_place_in_a_national_cloud_lead_to_one_record() {
     let in_china = [
         "abfss://{b}@team.dfs.core.chinacloudapi.cn{p}",
@@ -191,6 +208,8 @@ async fn spellings_of_a_bucket_at_google_lead_to_one_record() {
         "gs://{b}{p}",
         "gs://{b}{p}?base_url=https://storage.googleapis.com",
         "gs://{b}{p}?google_base_url=https://storage.googleapis.com/",
+        "gs://{b}{p}?base_url=https://storage.googleapis.com/{b}",
+        "gs://{b}{p}?base_url=https://{b}.storage.googleapis.com",
     ];
     let server = ["https://storage.googleapis.com/{b}/"];
     assert_one_record(&spellings, &["lake", "my.lake_1", "storage"], &server).await;
@@ -247,10 +266,8 @@ async fn spelling_that_could_mean_two_places_is_refused() {
         ("az://lake@team/prod?account_name=team", "CONTAINER@ACCOUNT"),
         ("s3://lake/prod?endpoint=http://lake.store.test", "virtual_hosted_style_request"),
         ("s3://lake/prod?endpoint=https://other.s3.us-east-1.amazonaws.com", "another bucket"),
-        ("s3://lake/prod?endpoint=https://account.r2.cloudflarestorage.com/lake", "twice"),
-        ("az://lake?account_name=team&endpoint=https://team.blob.core.windows.net/lake", "twice"),
-        ("gs://lake/prod?base_url=https://storage.googleapis.com/lake", "twice"),
-        ("gs://lake/prod?base_url=https://lake.storage.googleapis.com", "twice"),
+        ("s3://lake/prod?endpoint=https://lake.s3.us-east-1.amazonaws.com/lake", "twice"),
+        ("gs://lake/prod?base_url=https://lake.storage.googleapis.com/lake", "twice"),
         ("s3://lake?endpoint=http://one.test&aws_endpoint=http://two.test", "contradict"),
         ("https://s3.amazonaws.com/lake?region=cn-north-1", "a different AWS partition"),
         ("az://lake?account_name=team&connection_string=AccountName=other", "different account"),

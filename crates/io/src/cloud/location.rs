@@ -18,7 +18,9 @@ use proto::types::error::{Error, Result};
 use url::Url;
 
 use crate::backend::identity::StoreIdentity;
-use crate::cloud::settings::Settings;
+use crate::cloud::settings::{Setting, Settings};
+use crate::config::options::Endpoint;
+use crate::config::redact::{HIDDEN, misplaced_secret};
 use crate::config::url_parts::{azure_domain, invalid_url, prefix_in};
 
 /// The location of a store's records.
@@ -81,6 +83,11 @@ impl StoreAddress {
     }
 }
 
+/// Describes the endpoint in `setting` for the user.
+pub(super) fn described<K>(setting: &Setting<K>) -> Endpoint {
+    Endpoint { url: shown_endpoint(&setting.value), origin: setting.origin.clone() }
+}
+
 /// Splits the URL's path after its first segment: `/lake/a/b` gives `lake` and `/a/b`.
 ///
 /// If the URL's host is the server, these are the bucket and the prefix. A missing part is returned
@@ -119,34 +126,37 @@ pub(super) fn without_last_slash(endpoint: &Url) -> String {
     endpoint.as_str().trim_end_matches('/').to_owned()
 }
 
-/// Normalises an endpoint to its host, port and path.
-///
-/// Different spellings must give the same result, or a quorum could include one store twice and
-/// give it two votes. `Url` has already removed a default port and lowercased the host. We treat
-/// `localhost` as 127.0.0.1 but do no DNS lookups, so other aliases of a server aren't detected.
-pub(super) fn server_of(endpoint: &Url) -> String {
-    let host = match endpoint.host_str().unwrap_or_default() {
-        "localhost" => "127.0.0.1",
-        host => host,
-    };
-    let port = endpoint.port().map(|port| format!(":{port}")).unwrap_or_default();
-    format!("{host}{port}{}", endpoint.path().trim_end_matches('/'))
-}
-
-/// Whether the last segment of the endpoint's path is the bucket.
+/// Removes the bucket from the end of the endpoint's path, and returns whether it was there.
 ///
 /// Some providers' consoles show endpoints in this form. The builder would append the bucket again,
 /// so the records would end up in a folder named after the bucket, where other processes don't
 /// look.
-pub(super) fn ends_with_bucket(endpoint: &Url, bucket: &str) -> bool {
-    endpoint.path().trim_end_matches('/').rsplit('/').next() == Some(bucket)
+pub(super) fn remove_bucket(endpoint: &mut Url, bucket: &str) -> bool {
+    let path = endpoint.path().trim_end_matches('/');
+    let Some(rest) = path.strip_suffix(&format!("/{bucket}")).map(str::to_owned) else {
+        return false;
+    };
+    endpoint.set_path(&rest);
+    true
 }
 
-/// Returns the error for an endpoint that already includes the bucket. See `ends_with_bucket` for
-/// why that's rejected.
+/// Returns the error for an endpoint that has the bucket in both its host and its path. The second
+/// may be meant as a folder.
+#[cfg(any(feature = "aws-base", feature = "gcp-base"))]
 pub(super) fn bucket_twice(url: &Url) -> Error {
-    let fault = "its endpoint contains the bucket, so each request would name the bucket twice";
-    refusal(url, fault, "remove the bucket from the endpoint")
+    refusal(url, "its endpoint names the bucket twice", "remove the bucket from the endpoint")
+}
+
+/// Returns `endpoint` without the parts that may hold a secret.
+pub(super) fn shown_endpoint(endpoint: &str) -> String {
+    // If a line break was lost, a secret may follow the endpoint.
+    let endpoint = endpoint.split_whitespace().next().unwrap_or_default();
+    match Url::parse(endpoint) {
+        Ok(url) if url.has_host() && misplaced_secret(endpoint).is_none() => {
+            url.origin().ascii_serialization() + url.path().trim_end_matches('/')
+        }
+        _ => HIDDEN.to_owned(),
+    }
 }
 
 /// Returns the error for a URL that names one server while a variable or profile names another.
@@ -154,14 +164,11 @@ pub(super) fn bucket_twice(url: &Url) -> Error {
 /// Processes with the same URL but without that setting would use different records. A store option
 /// is allowed to override the server, because the user wrote it together with the URL.
 #[cfg(any(feature = "aws-base", feature = "azure-base"))]
-pub(super) fn redirected(url: &Url) -> Error {
-    let fault = "an environment variable or a profile sets an endpoint other than the server that \
-                 the URL names";
-    refusal(
-        url,
-        fault,
-        "unset that endpoint, or write s3://BUCKET/PREFIX or az://CONTAINER/PREFIX to use it",
-    )
+pub(super) fn redirected(url: &Url, origin: &str) -> Error {
+    let fault = format!("{origin} sets an endpoint other than the server that the URL names");
+    let hint =
+        "unset that endpoint, or write s3://BUCKET/PREFIX or az://CONTAINER/PREFIX to use it";
+    refusal(url, &fault, hint)
 }
 
 /// Returns the error for a rejected `url`. `fault` must not quote an endpoint, which may contain a
@@ -173,6 +180,7 @@ pub(super) fn refusal(url: &Url, fault: &str, hint: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cloud::settings::server_of;
 
     fn url(text: &str) -> Url {
         Url::parse(text).unwrap()
@@ -186,7 +194,7 @@ mod tests {
 
     #[test]
     fn bucket_is_only_found_as_a_whole_segment() {
-        assert!(ends_with_bucket(&url("https://store.example/locks/"), "locks"));
-        assert!(!ends_with_bucket(&url("https://store.example/padlocks"), "locks"));
+        assert!(remove_bucket(&mut url("https://store.example/locks/"), "locks"));
+        assert!(!remove_bucket(&mut url("https://store.example/padlocks"), "locks"));
     }
 }

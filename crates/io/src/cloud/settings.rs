@@ -5,6 +5,9 @@
 //! *canonical name*, such as `aws_endpoint`, so the other modules in `cloud/` don't have to know
 //! the aliases.
 //!
+//! An option's name in upper case is its variable. But other programs use some of those names for
+//! their own purposes, so each provider lists [exceptions](ProviderVariables::is_trusted).
+//!
 //! Values are often pasted by hand or extracted from files by scripts. We therefore trim
 //! whitespace, and reject a malformed value with an error that names the setting. Otherwise the
 //! user would only see "access denied" from the store. Errors never include the value, which may be
@@ -14,7 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use proto::types::error::{Error, ErrorKind, Result};
+use url::Url;
 
+use crate::config::duration;
 use crate::config::redact::misplaced_secret;
 use crate::config::url_parts::option_name;
 use crate::runtime::variables::Variables;
@@ -28,6 +33,9 @@ pub(super) struct ProviderVariables {
     pub(super) synonyms: &'static [(&'static str, &'static str)],
     /// Variables that we read ourselves and that have no store option of the same name.
     pub(super) without_option: &'static [&'static str],
+    /// Whether to load a variable with this name and value. The provider either ignores the others,
+    /// or checks them itself.
+    pub(super) is_trusted: fn(&str, &str) -> bool,
 }
 
 /// Like `ProviderVariables::without_option`, but shared by all providers.
@@ -74,7 +82,7 @@ pub(super) struct Setting<K> {
     pub(super) key: K,
     pub(super) value: String,
     /// Where it was set, as in "the environment variable AWS_REGION".
-    origin: String,
+    pub(super) origin: String,
 }
 
 impl<K> Setting<K> {
@@ -164,8 +172,12 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
 
             // Invalid UTF-8 becomes replacement characters, which are rejected unless the setting
             // is free text.
+            let value = value.to_string_lossy();
+            if !(provider.is_trusted)(variable, &value) || is_foreign_timeout(&name, &value) {
+                continue;
+            }
             let origin = format!("the environment variable {variable}");
-            let value = clean_value(&origin, key.as_ref(), &value.to_string_lossy())?;
+            let value = clean_value(&origin, key.as_ref(), &value)?;
             // An empty variable must not override another variable for the same setting.
             if !value.is_empty() {
                 self.insert(key, value, origin);
@@ -241,12 +253,45 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
         Ok(())
     }
 
+    /// Sets the endpoint `name` from `variable`, unless an option sets it.
+    ///
+    /// # Errors
+    /// Fails if another source names a different server. If we picked one, a process that has only
+    /// the other would use different records.
+    #[cfg(any(feature = "aws-base", feature = "azure-base"))]
+    pub(super) fn add_alias(&mut self, variable: &str, name: &str) -> Result<()> {
+        let Some(value) = self.variables.get(variable).filter(|_| !self.is_option(name)) else {
+            return Ok(());
+        };
+        let origin = format!("the environment variable {variable}");
+        let value = clean_value(&origin, name, value)?;
+        let server = |address: &str| Url::parse(address).map(|url| server_of(&url));
+
+        match self.by_name.get(name) {
+            None => self.imply(Rank::Default, &origin, name, &value),
+            Some(other) if server(&other.value) == server(&value) => Ok(()),
+            Some(other) => {
+                let message = format!("{origin} and {} name different servers", other.origin);
+                Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(format!(
+                    "remove one of them, or name this store's server in the store option {name}"
+                )))
+            }
+        }
+    }
+
     /// Stores `value` under the canonical name (`key.as_ref()`), replacing any value that was set
     /// under an alias of the same setting.
     fn insert(&mut self, key: K, value: String, origin: String) {
         let name = key.as_ref().to_owned();
         self.by_name.insert(name.clone(), Setting { name, key, value, origin });
     }
+}
+
+/// Whether a variable holds a timeout in another program's format. That's usually a bare number,
+/// which may count seconds or milliseconds, and where 0 means no limit.
+fn is_foreign_timeout(name: &str, value: &str) -> bool {
+    let is_duration = name.ends_with("timeout") || name.ends_with("interval");
+    is_duration && (value.trim() == "0" || duration::parse(value).is_err())
 }
 
 /// Parses a setting's `name` into its key. Returns `None` for names that we don't pass to
@@ -276,6 +321,11 @@ impl<K> Settings<K> {
         self.by_name.get(name).map(|setting| setting.value.as_str())
     }
 
+    /// Returns the first of these settings that has a value.
+    pub(super) fn first(&self, names: &[&str]) -> Option<&Setting<K>> {
+        names.iter().find_map(|name| self.by_name.get(*name))
+    }
+
     /// Whether an option or variable gives this setting a value, even one that means "off".
     #[cfg(any(feature = "aws-base", feature = "gcp-base"))]
     pub(super) fn contains(&self, name: &str) -> bool {
@@ -295,7 +345,6 @@ impl<K> Settings<K> {
     ///
     /// An option is specific to this store, so it's allowed to override the server in the URL. A
     /// variable isn't, because it could be left over from unrelated work.
-    #[cfg(any(feature = "aws-base", feature = "azure-base"))]
     pub(super) fn is_option(&self, name: &str) -> bool {
         self.option_names.contains(name)
     }
@@ -384,6 +433,29 @@ fn clean_value(origin: &str, name: &str, value: &str) -> Result<String> {
                 .with_hint("correct the value of that setting"))
         }
     }
+}
+
+/// Returns the host in a variable's `value`, which may lack a scheme. It's empty if there is none.
+#[cfg(any(feature = "azure-base", feature = "gcp-base"))]
+pub(super) fn host_in(value: &str) -> String {
+    let address = without_quotes(value.trim());
+    let address = address.split_once("://").map_or(address, |(_scheme, rest)| rest);
+    let url = Url::parse(&format!("https://{address}")).ok();
+    url.as_ref().and_then(Url::host_str).unwrap_or_default().to_owned()
+}
+
+/// Normalises an endpoint to its host, port and path.
+///
+/// Different spellings must give the same result, or a quorum could include one store twice and
+/// give it two votes. `Url` has already removed a default port and lowercased the host. We treat
+/// `localhost` as 127.0.0.1 but do no DNS lookups, so other aliases of a server aren't detected.
+pub(super) fn server_of(endpoint: &Url) -> String {
+    let host = match endpoint.host_str().unwrap_or_default() {
+        "localhost" => "127.0.0.1",
+        host => host,
+    };
+    let port = endpoint.port().map(|port| format!(":{port}")).unwrap_or_default();
+    format!("{host}{port}{}", endpoint.path().trim_end_matches('/'))
 }
 
 /// Removes the quotes around `value`, which stay when an env file is loaded without a shell.
@@ -502,7 +574,7 @@ fn is_address(name: &str) -> bool {
 /// Parsing alone isn't enough: `localhost:9000` parses as a URL with the scheme `localhost` and no
 /// host.
 fn is_http(address: &str) -> bool {
-    let url = url::Url::parse(address);
+    let url = Url::parse(address);
     url.is_ok_and(|url| matches!(url.scheme(), "http" | "https") && url.has_host())
 }
 
@@ -516,7 +588,12 @@ mod tests {
         let load = |second: &str| {
             let options = [("aws_endpoint", "https://a"), ("endpoint", second)];
             let options = options.map(|(name, value)| (name.to_owned(), value.to_owned()));
-            let provider = ProviderVariables { prefix: "AWS_", synonyms: &[], without_option: &[] };
+            let provider = ProviderVariables {
+                prefix: "AWS_",
+                synonyms: &[],
+                without_option: &[],
+                is_trusted: |_, _| true,
+            };
             Settings::<object_store::aws::AmazonS3ConfigKey>::load(
                 &provider,
                 &Variables::default(),

@@ -20,6 +20,15 @@ const MAX_REQUESTS: &str = "max_requests";
 /// The maximum for `max_requests`. It's far more than the clouds can serve under one prefix.
 const MAX_SLOTS: usize = 4096;
 
+/// A server that a setting has chosen in place of the provider's default.
+#[derive(Debug, serde::Serialize)]
+pub struct Endpoint {
+    /// The server's address, without any part that may hold a secret.
+    pub url: String,
+    /// Where it was set, as in "the environment variable AWS_ENDPOINT_URL".
+    pub origin: String,
+}
+
 /// The configuration collected by a `StoreBuilder`.
 #[derive(Debug)]
 pub struct OpenOptions {

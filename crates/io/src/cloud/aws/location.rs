@@ -18,11 +18,14 @@ use url::Url;
 use crate::cloud::aws::endpoints::{self, HostPreferences};
 use crate::cloud::aws::profile::Profile;
 use crate::cloud::location::{
-    StoreAddress, bucket_twice, ends_with_bucket, parse_endpoint, redirected, refusal, server_of,
+    StoreAddress, bucket_twice, parse_endpoint, redirected, refusal, remove_bucket, shown_endpoint,
     split_path, without_last_slash,
 };
-use crate::cloud::settings::{Settings, without_quotes};
-use crate::config::redact::{HIDDEN, may_be_key, misplaced_secret};
+use crate::cloud::settings::{Settings, server_of, without_quotes};
+use crate::config::redact::may_be_key;
+
+/// The settings that name the server. Like the builder, we prefer the S3-specific one.
+pub(super) const ENDPOINTS: &[&str] = &["aws_endpoint_url_s3", "aws_endpoint"];
 
 const VIRTUAL_HOSTED: &str = "aws_virtual_hosted_style_request";
 
@@ -59,8 +62,8 @@ pub(super) fn locate(
     let bucket = address.bucket.as_str();
     builder = builder.with_bucket_name(bucket).with_region(region);
 
-    // Like the builder, prefer the S3-specific endpoint to the general one.
-    let configured_endpoint = settings.get("aws_endpoint_url_s3").or(settings.get("aws_endpoint"));
+    let endpoint_setting = settings.first(ENDPOINTS);
+    let configured_endpoint = endpoint_setting.map(|setting| setting.value.as_str());
     let configured_style = configured_style(settings);
 
     // The URL's style applies only to the URL's own server, since a configured endpoint may not
@@ -82,26 +85,26 @@ pub(super) fn locate(
     if let Some(endpoint) = configured_endpoint.or(named.endpoint.as_deref()) {
         let mut endpoint = parse_endpoint(url, endpoint)?;
         reject_google(&endpoint)?;
-        // Requests would name the bucket twice: once in the endpoint's path, and once where the
-        // addressing style puts it.
-        if ends_with_bucket(&endpoint, bucket) {
-            return Err(bucket_twice(url));
-        }
+        let had_bucket_in_path = remove_bucket(&mut endpoint, bucket);
 
         // Only check a configured endpoint. One derived from the URL never contains the bucket, but
         // would be rejected as ambiguous if its host happened to start with the bucket name.
         let has_bucket = configured_endpoint.is_some()
             && host_has_bucket(url, &endpoint, bucket, configured_style)?;
+        if has_bucket && had_bucket_in_path {
+            return Err(bucket_twice(url));
+        }
         address.server = server(&endpoint, has_bucket.then_some(bucket));
 
         // An environment variable or a profile must not override the server in the URL, because
         // processes with the same URL but without that setting would use different records. An
         // option may override it, since options are written together with the URL. A URL like
         // s3://BUCKET names no server, so there's nothing to override.
-        if !endpoint_is_option(settings)
+        if let Some(setting) = endpoint_setting
+            && !endpoint_is_option(settings)
             && named.server.is_some_and(|server| server != address.server)
         {
-            return Err(redirected(url));
+            return Err(redirected(url, &setting.origin));
         }
 
         // Given an endpoint, the builder appends the bucket to the path in the path style, and
@@ -165,8 +168,11 @@ pub(super) fn check_plugin_endpoint(
         let theirs = without_quotes(theirs);
         (block, if theirs.contains("://") { theirs.into() } else { format!("https://{theirs}") })
     });
-    let agrees =
-        |theirs: &str| Url::parse(theirs).is_ok_and(|it| server(&it, None) == address.server);
+    let agrees = |theirs: &str| {
+        let Ok(mut theirs) = Url::parse(theirs) else { return false };
+        remove_bucket(&mut theirs, &address.bucket);
+        server(&theirs, None) == address.server
+    };
     let Some((block, theirs)) = endpoints.find(|(_, theirs)| !agrees(theirs)) else {
         return Ok(());
     };
@@ -178,8 +184,8 @@ pub(super) fn check_plugin_endpoint(
         return Ok(());
     }
 
-    let ours = match settings.get("aws_endpoint_url_s3").or(settings.get("aws_endpoint")) {
-        Some(endpoint) => shown_endpoint(endpoint),
+    let ours = match settings.first(ENDPOINTS) {
+        Some(endpoint) => shown_endpoint(&endpoint.value),
         None => format!("https://{}", address.server),
     };
     let theirs = shown_endpoint(&theirs);
@@ -193,18 +199,6 @@ pub(super) fn check_plugin_endpoint(
          were taken with these settings are at {ours}"
     );
     Err(Error::new(ErrorKind::UnfitStore, message).with_hint(hint))
-}
-
-/// Returns `endpoint` without the parts that may hold a secret.
-fn shown_endpoint(endpoint: &str) -> String {
-    // If a line break was lost, a secret may follow the endpoint.
-    let endpoint = endpoint.split_whitespace().next().unwrap_or_default();
-    match Url::parse(endpoint) {
-        Ok(url) if url.has_host() && misplaced_secret(endpoint).is_none() => {
-            url.origin().ascii_serialization() + url.path().trim_end_matches('/')
-        }
-        _ => HIDDEN.to_owned(),
-    }
 }
 
 fn endpoint_is_option(settings: &Settings<AmazonS3ConfigKey>) -> bool {

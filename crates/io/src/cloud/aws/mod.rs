@@ -42,8 +42,9 @@ use crate::cloud::credentials::diagnosis::Diagnosis;
 use crate::cloud::delete::{Amazon, deleter};
 use crate::cloud::http::ca_files::CaSource;
 use crate::cloud::http::clients::HttpClients;
+use crate::cloud::location::described;
 use crate::cloud::settings::{ProviderVariables, Rank, Settings, take_option};
-use crate::config::options::OpenOptions;
+use crate::config::options::{Endpoint, OpenOptions};
 use crate::runtime::variables::Variables;
 
 const VARIABLES: ProviderVariables = ProviderVariables {
@@ -63,12 +64,15 @@ const VARIABLES: ProviderVariables = ProviderVariables {
         "AWS_USE_DUALSTACK_ENDPOINT",
         "AWS_USE_FIPS_ENDPOINT",
     ],
+    // See `add_profile` and `reject_generic_token`.
+    is_trusted: |variable, _| !["AWS_ENDPOINT", "AWS_TOKEN"].contains(&variable),
 };
 
 const KEY_ID: &str = "aws_access_key_id";
 const SECRET_KEY: &str = "aws_secret_access_key";
 const SESSION_TOKEN: &str = "aws_session_token";
 const ENDPOINT: &str = "aws_endpoint";
+const METADATA_ENDPOINT: &str = "aws_metadata_endpoint";
 const S3_ENDPOINT: &str = "aws_endpoint_url_s3";
 
 /// Creates the client for `url`. Doesn't send any requests.
@@ -77,26 +81,8 @@ const S3_ENDPOINT: &str = "aws_endpoint_url_s3";
 /// Fails if the URL, a setting or the profile is invalid, or if they're ambiguous about the
 /// location.
 pub fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
-    let profile_option = take_option(&mut options.store_options, &[PROFILE_OPTION]);
-    let profile_option = profile_option.filter(|name| !name.is_empty());
-    let choice = ProfileChoice::new(profile_option, &options.variables).map_err(invalid_profile)?;
     let headers = write_headers::take_options(&mut options.store_options)?;
-    let mut settings = Settings::load(&VARIABLES, &options.variables, &options.store_options)?;
-    // boto3 prefers this older name to AWS_SESSION_TOKEN.
-    if let Some(token) = options.variables.get("AWS_SECURITY_TOKEN") {
-        settings.imply(
-            Rank::Variable,
-            "the environment variable AWS_SECURITY_TOKEN",
-            SESSION_TOKEN,
-            token,
-        )?;
-    }
-    remove_overridden_variables(&mut settings, &choice);
-
-    // As in boto3, the profile selects the server even if the keys come from elsewhere. Otherwise
-    // the same URL could lead to different servers, depending on how a process authenticates.
-    let profile = choice.load(choice.name()).map_err(invalid_profile)?;
-    add_profile(&mut settings, &profile)?;
+    let (mut settings, choice, profile) = load(options)?;
 
     // Half a key pair counts too. The builder then reports the missing half, instead of us silently
     // falling back to another identity.
@@ -104,6 +90,12 @@ pub fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
         || settings.contains(SECRET_KEY)
         || settings.is_on("aws_skip_signature");
     let has_other_login = settings_decide_signing || options.credentials.is_some();
+    if options.credentials.is_none() {
+        reject_generic_token(&settings)?;
+    }
+    if !has_other_login && settings.contains(METADATA_ENDPOINT) {
+        settings.add_alias("AWS_EC2_METADATA_SERVICE_ENDPOINT", METADATA_ENDPOINT)?;
+    }
     if has_other_login || !uses_web_identity(&choice, &profile, &settings) {
         reject_options_of_web_identity(&settings)?;
     }
@@ -159,6 +151,42 @@ pub fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     })
 }
 
+/// Returns the endpoint that [`open`] would take from the settings, if any.
+///
+/// # Errors
+/// Fails if a setting or the profile is invalid.
+pub fn endpoint(options: &mut OpenOptions) -> Result<Option<Endpoint>> {
+    write_headers::take_options(&mut options.store_options)?;
+    let (settings, ..) = load(options)?;
+    Ok(settings.first(location::ENDPOINTS).map(described))
+}
+
+/// Merges the options, the variables and the profile.
+fn load(
+    options: &mut OpenOptions,
+) -> Result<(Settings<AmazonS3ConfigKey>, ProfileChoice, Profile)> {
+    let profile_option = take_option(&mut options.store_options, &[PROFILE_OPTION]);
+    let profile_option = profile_option.filter(|name| !name.is_empty());
+    let choice = ProfileChoice::new(profile_option, &options.variables).map_err(invalid_profile)?;
+    let mut settings = Settings::load(&VARIABLES, &options.variables, &options.store_options)?;
+    // boto3 prefers this older name to AWS_SESSION_TOKEN.
+    if let Some(token) = options.variables.get("AWS_SECURITY_TOKEN") {
+        settings.imply(
+            Rank::Variable,
+            "the environment variable AWS_SECURITY_TOKEN",
+            SESSION_TOKEN,
+            token,
+        )?;
+    }
+    remove_overridden_variables(&mut settings, &choice);
+
+    // As in boto3, the profile selects the server even if the keys come from elsewhere. Otherwise
+    // the same URL could lead to different servers, depending on how a process authenticates.
+    let profile = choice.load(choice.name()).map_err(invalid_profile)?;
+    add_profile(&mut settings, &profile)?;
+    Ok((settings, choice, profile))
+}
+
 /// Returns the parameters for signing a conditional delete. Returns `None` for a directory bucket,
 /// because `object_store` signs those requests with a session that it doesn't expose.
 fn provider_for_deletes(
@@ -198,8 +226,26 @@ fn remove_overridden_variables(settings: &mut Settings<AmazonS3ConfigKey>, choic
     }
 }
 
+/// Rejects `AWS_TOKEN` if it seems to be the session token that the environment's key needs.
+///
+/// Otherwise we ignore it. No AWS tool reads it, so it usually holds some other token, which would
+/// make the store deny every request.
+fn reject_generic_token(settings: &Settings<AmazonS3ConfigKey>) -> Result<()> {
+    let needs_token = settings.get(KEY_ID).is_some_and(|key| key.starts_with("ASIA"))
+        && !settings.contains(SESSION_TOKEN);
+    let is_overridden = settings.is_option(KEY_ID) || settings.is_option(SESSION_TOKEN);
+    if !needs_token || is_overridden || settings.variables().get("AWS_TOKEN").is_none() {
+        return Ok(());
+    }
+    let message = "the access key needs a session token, and the environment variable AWS_TOKEN \
+                   is ignored, because other programs use that name too";
+    Err(Error::new(ErrorKind::InvalidUrl, message).with_hint("put the token in AWS_SESSION_TOKEN"))
+}
+
 /// Fills in the region and endpoint from the profile, unless they're already set. Both settings
 /// have two names, and count as set under either.
+///
+/// `AWS_ENDPOINT` comes last. The AWS tools don't read it, so it must agree with what they do read.
 fn add_profile(settings: &mut Settings<AmazonS3ConfigKey>, profile: &Profile) -> Result<()> {
     let origin = |key| format!("{key} of the profile {:?} in ~/.aws", profile.name());
 
@@ -212,10 +258,16 @@ fn add_profile(settings: &mut Settings<AmazonS3ConfigKey>, profile: &Profile) ->
     if profile.is_on("ignore_configured_endpoint_urls") {
         settings.remove_variable(ENDPOINT);
         settings.remove_variable(S3_ENDPOINT);
-    } else if !has_endpoint(settings)
+        return Ok(());
+    }
+    if !has_endpoint(settings)
         && let Some(endpoint) = profile.endpoint("s3").map_err(invalid_profile)?
     {
         settings.imply(Rank::Default, &origin("endpoint_url"), ENDPOINT, endpoint)?;
+    }
+    if !settings.is_option(ENDPOINT) {
+        let name = if settings.contains(S3_ENDPOINT) { S3_ENDPOINT } else { ENDPOINT };
+        settings.add_alias("AWS_ENDPOINT", name)?;
     }
     Ok(())
 }
@@ -255,7 +307,7 @@ fn reject_options_of_web_identity(settings: &Settings<AmazonS3ConfigKey>) -> Res
 }
 
 fn has_endpoint(settings: &Settings<AmazonS3ConfigKey>) -> bool {
-    settings.contains(ENDPOINT) || settings.contains(S3_ENDPOINT)
+    settings.first(location::ENDPOINTS).is_some()
 }
 
 fn host_preferences(settings: &Settings<AmazonS3ConfigKey>, profile: &Profile) -> HostPreferences {

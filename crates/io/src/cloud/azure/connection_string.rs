@@ -16,7 +16,7 @@ use object_store::azure::AzureConfigKey;
 use proto::types::error::{Error, ErrorKind, Result};
 use url::Url;
 
-use crate::cloud::azure::location::{EMULATOR_ACCOUNT, account_in};
+use crate::cloud::azure::location::{EMULATOR_ACCOUNT, ENDPOINT, account_in, has_account_in_host};
 use crate::cloud::settings::{Rank, Settings};
 
 /// The names of the store option. adlfs and PyIceberg use the short one.
@@ -24,13 +24,12 @@ pub(super) const OPTION_NAMES: &[&str] = &["azure_storage_connection_string", "c
 const VARIABLE: &str = "AZURE_STORAGE_CONNECTION_STRING";
 
 const ACCOUNT: &str = "azure_storage_account_name";
-const ENDPOINT: &str = "azure_storage_endpoint";
-const EMULATOR: &str = "azure_storage_use_emulator";
+pub(super) const EMULATOR: &str = "azure_storage_use_emulator";
 const KEY: &str = "azure_storage_account_key";
 const SIGNATURE: &str = "azure_storage_sas_key";
 
 /// The settings that select an authentication method.
-const CREDENTIAL_SETTINGS: [&str; 7] = [
+pub(super) const CREDENTIAL_SETTINGS: [&str; 7] = [
     KEY,
     SIGNATURE,
     "azure_credential_type",
@@ -41,7 +40,8 @@ const CREDENTIAL_SETTINGS: [&str; 7] = [
 ];
 
 /// Applies the connection string from `option`, or failing that from the environment, to
-/// `settings`. Its values override other environment variables, but not options.
+/// `settings`. Its values override other environment variables, but not options. Returns whether
+/// a string was applied.
 ///
 /// # Errors
 /// Fails if the string is malformed, or if its account conflicts with the URL or the other
@@ -50,18 +50,18 @@ pub(super) fn apply(
     option: Option<String>,
     url: &Url,
     settings: &mut Settings<AzureConfigKey>,
-) -> Result<()> {
+) -> Result<bool> {
     let (text, rank, origin) = match (option, settings.variables().get(VARIABLE).map(str::to_owned))
     {
         (Some(text), _) => (text, Rank::Option, "the store option connection_string".to_owned()),
         (None, Some(text)) => {
             (text, Rank::Variable, format!("the environment variable {VARIABLE}"))
         }
-        (None, None) => return Ok(()),
+        (None, None) => return Ok(false),
     };
     // An empty option disables the environment variable.
     if text.trim().is_empty() {
-        return Ok(());
+        return Ok(false);
     }
     let invalid = |fault: &str| {
         Error::new(ErrorKind::InvalidUrl, format!("{origin} is invalid: {fault}"))
@@ -74,7 +74,7 @@ pub(super) fn apply(
         let is_named_for_this_store = account_in(url).is_some() || settings.is_option(ACCOUNT);
         match (rank, is_named_for_this_store) {
             // The variable was set for some other account, so its secret is useless here.
-            (Rank::Variable, true) => return Ok(()),
+            (Rank::Variable, true) => return Ok(false),
             (Rank::Option, false) => {}
             // Neither takes precedence. If we picked one, two processes could end up using
             // different records.
@@ -110,7 +110,7 @@ pub(super) fn apply(
         }
         settings.imply(rank, &origin, name, secret)?;
     }
-    Ok(())
+    Ok(true)
 }
 
 struct ConnectionString {
@@ -165,13 +165,13 @@ impl ConnectionString {
     }
 }
 
-/// Extracts the account name from an endpoint. An emulator has it in the path. Otherwise it's the
-/// first label of the host.
+/// Extracts the account name from an endpoint. An emulator has it at the start of the path.
+/// Otherwise it's the first label of the host. A container may follow either.
 fn account_of(endpoint: &str) -> Option<String> {
     let endpoint = Url::parse(endpoint).ok()?;
-    let account = match endpoint.path().trim_matches('/') {
-        "" => endpoint.host_str()?.split('.').next()?,
-        path => path,
+    let account = match endpoint.path_segments()?.next() {
+        Some(segment) if !segment.is_empty() && !has_account_in_host(&endpoint) => segment,
+        _ => endpoint.host_str()?.split('.').next()?,
     };
     Some(account.to_owned())
 }

@@ -14,21 +14,24 @@
 //! `.blob.` hosts serve the same objects, so they count as one server.
 
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use proto::types::error::Result;
+use proto::types::error::{Error, ErrorKind, Result};
 use url::Url;
 
 use crate::cloud::location::{
-    StoreAddress, bucket_twice, ends_with_bucket, parse_endpoint, redirected, refusal, server_of,
-    split_path, without_last_slash,
+    StoreAddress, parse_endpoint, redirected, refusal, remove_bucket, split_path,
+    without_last_slash,
 };
-use crate::cloud::settings::Settings;
+use crate::cloud::settings::{Settings, host_in, server_of};
 use crate::config::url_parts::azure_domain;
 use crate::runtime::variables::Variables;
 
 /// The default account of the Azurite emulator.
 pub(super) const EMULATOR_ACCOUNT: &str = "devstoreaccount1";
+/// The variable with the emulator's address, and its default.
+pub(super) const EMULATOR_VARIABLE: &str = "AZURITE_BLOB_STORAGE_URL";
+pub(super) const EMULATOR_URL: &str = "http://127.0.0.1:10000";
 
-const ENDPOINT: &str = "azure_storage_endpoint";
+pub(super) const ENDPOINT: &str = "azure_storage_endpoint";
 
 /// The domains in which each `.dfs.` host has a `.blob.` host that serves the same objects.
 const AZURE_DOMAINS: [&str; 5] = [
@@ -38,6 +41,54 @@ const AZURE_DOMAINS: [&str; 5] = [
     "storage.azure.net",
     "fabric.microsoft.com",
 ];
+
+/// The domains of Azure's own services. Those that only host or forward to a customer's server,
+/// such as `azurefd.net` and `azure-api.net`, are left out, because that server may be the store.
+const SERVICE_DOMAINS: [&str; 11] = [
+    ".azure.cn",
+    ".azure.com",
+    ".azure.net",
+    ".azure.us",
+    ".chinacloudapi.cn",
+    ".microsoft.com",
+    ".microsoft.us",
+    ".microsoftonline.com",
+    ".microsofttranslator.com",
+    ".usgovcloudapi.net",
+    ".windows.net",
+];
+
+/// Applies `AZURE_ENDPOINT` if it names a storage host. It usually names an AI service, which must
+/// not get our requests and their token.
+///
+/// # Errors
+/// Fails if we can't tell what the host is. Ignoring it could move a working store.
+pub(super) fn add_generic_endpoint(settings: &mut Settings<AzureConfigKey>) -> Result<()> {
+    const VARIABLE: &str = "AZURE_ENDPOINT";
+    let Some(host) = settings.variables().get(VARIABLE).map(host_in) else { return Ok(()) };
+    let has_label = |wanted| host.split('.').skip(1).any(|label| label == wanted);
+    // `cloudapp` is the domain of customers' virtual machines.
+    let is_azure = SERVICE_DOMAINS.iter().any(|it| host.ends_with(it)) && !has_label("cloudapp");
+
+    if is_azure && !["blob", "dfs", "onelake"].into_iter().any(has_label) {
+        return Ok(());
+    }
+    // A documented source that is present must confirm the host.
+    if is_azure || settings.is_option(ENDPOINT) || settings.get(ENDPOINT).is_some() {
+        return settings.add_alias(VARIABLE, ENDPOINT);
+    }
+    let message = "the environment variable AZURE_ENDPOINT does not name an Azure Storage host, so \
+                   it may be meant for another program";
+    Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(
+        "if it is the store's server, name it in AZURE_STORAGE_ENDPOINT; otherwise unset it, or \
+         ignore it with the empty store option azure_endpoint=",
+    ))
+}
+
+/// Whether the endpoint's host starts with the account, as Azure's own hosts do.
+pub(super) fn has_account_in_host(endpoint: &Url) -> bool {
+    endpoint.domain().is_some_and(|host| host.contains(".blob.") || host.contains(".dfs."))
+}
 
 /// Sets the URL and endpoint on `builder`, which must already have `settings` applied.
 ///
@@ -78,17 +129,13 @@ pub(super) fn locate(
         let emulator = emulator_account(url, endpoint.as_ref(), account, settings.variables())?;
         address.server = server_of(&emulator);
         service = emulator.into();
-    } else if let Some(endpoint) = endpoint {
-        // The builder adds the container to every path. If the endpoint already ends with it, the
-        // records would end up in a folder of that name, where other processes don't look.
-        //
-        // The exception is an emulator's endpoint, whose path is the account. That's valid even if
-        // the account has the same name as the container. A `.blob.` host already names the
-        // account, so its path is never the account.
-        let path_is_account = endpoint.domain().is_none_or(|host| !host.contains(".blob."))
-            && endpoint.path().trim_matches('/') == account;
-        if ends_with_bucket(&endpoint, container) && !path_is_account {
-            return Err(bucket_twice(url));
+    } else if let Some(mut endpoint) = endpoint {
+        // An emulator's endpoint has the account as its path, and the account may have the same name
+        // as the container. A storage host already names the account, so its path never does.
+        let path_is_account =
+            !has_account_in_host(&endpoint) && endpoint.path().trim_matches('/') == account;
+        if !path_is_account {
+            remove_bucket(&mut endpoint, container);
         }
 
         // An environment variable must not override the server in the URL, because processes with
@@ -96,8 +143,12 @@ pub(super) fn locate(
         // it, since options are written together with the URL. A URL like az://CONTAINER names no
         // server, so there's nothing to override.
         let server = server_of(&endpoint).replace(".dfs.", ".blob.");
-        if names_account(url) && !settings.is_option(ENDPOINT) && server != address.server {
-            return Err(redirected(url));
+        if let Some(setting) = settings.first(&[ENDPOINT])
+            && names_account(url)
+            && !settings.is_option(ENDPOINT)
+            && server != address.server
+        {
+            return Err(redirected(url, &setting.origin));
         }
 
         address.server = server;
@@ -216,8 +267,7 @@ fn emulator_account(
     account: &str,
     variables: &Variables,
 ) -> Result<Url> {
-    let variable = variables.get("AZURITE_BLOB_STORAGE_URL");
-    let emulator = parse_endpoint(url, variable.unwrap_or("http://127.0.0.1:10000"))?;
+    let emulator = parse_endpoint(url, variables.get(EMULATOR_VARIABLE).unwrap_or(EMULATOR_URL))?;
     let account = if account.is_empty() { EMULATOR_ACCOUNT } else { account };
     let mut with_account = emulator.clone();
     with_account.path_segments_mut().expect("an endpoint has a path").push(account);

@@ -18,16 +18,18 @@ use proto::types::error::Result;
 use url::Url;
 
 use crate::backend::{Backend, BucketListing, OpenedStore};
+use crate::cloud::azure::connection_string::{CREDENTIAL_SETTINGS, EMULATOR};
 use crate::cloud::azure::credentials::{AzureCommand, WorkloadIdentity};
-use crate::cloud::azure::location::EMULATOR_ACCOUNT;
+use crate::cloud::azure::location::{EMULATOR_ACCOUNT, EMULATOR_URL, EMULATOR_VARIABLE, ENDPOINT};
 use crate::cloud::build::{build_store, configured_builder, finish};
 use crate::cloud::credentials::Source;
 use crate::cloud::credentials::client::CredentialConnector;
 use crate::cloud::credentials::diagnosis::Diagnosis;
 use crate::cloud::delete::{Azure, deleter};
 use crate::cloud::http::clients::HttpClients;
+use crate::cloud::location::{described, shown_endpoint};
 use crate::cloud::settings::{ProviderVariables, Settings, take_option};
-use crate::config::options::OpenOptions;
+use crate::config::options::{Endpoint, OpenOptions};
 
 const VARIABLES: ProviderVariables = ProviderVariables {
     prefix: "AZURE_",
@@ -36,7 +38,16 @@ const VARIABLES: ProviderVariables = ProviderVariables {
         ("AZURE_STORAGE_KEY", "azure_storage_account_key"),
         ("IDENTITY_ENDPOINT", "azure_msi_endpoint"),
     ],
-    without_option: &["AZURITE_BLOB_STORAGE_URL", "IDENTITY_HEADER"],
+    without_option: &[EMULATOR_VARIABLE, "IDENTITY_HEADER"],
+    is_trusted: |variable, value| match variable {
+        // See `add_generic_endpoint`.
+        "AZURE_ENDPOINT" => false,
+        // This only matters to a URL without a container, so a bad value must not fail the others.
+        "AZURE_CONTAINER_NAME" => {
+            value.trim().chars().all(|it| it.is_ascii_alphanumeric() || "-_.$".contains(it))
+        }
+        _ => true,
+    },
 };
 
 /// The hint shown when no credentials are found.
@@ -55,11 +66,7 @@ const EMULATOR_KEY: &str =
 /// # Errors
 /// Fails if the URL or a setting is invalid, or if they're ambiguous about the location.
 pub fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
-    // Settings come from environment variables and options. Options take precedence.
-    let string_option = take_option(&mut options.store_options, connection_string::OPTION_NAMES);
-    let mut settings = Settings::load(&VARIABLES, &options.variables, &options.store_options)?;
-    connection_string::apply(string_option, url, &mut settings)?;
-
+    let settings = load(url, options)?;
     let builder = configured_builder!(MicrosoftAzureBuilder, settings);
     let (mut builder, address, container) = location::locate(url, builder, &settings)?;
 
@@ -73,7 +80,7 @@ pub fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     }
     let diagnosis = Diagnosis::new(&settings);
     let mut source: Option<Box<dyn Source<AzureCredential>>> = None;
-    if settings.is_on("azure_storage_use_emulator") {
+    if settings.is_on(EMULATOR) {
         builder = for_emulator(builder, &settings);
     } else if let Some(command) = AzureCommand::if_chosen(&settings) {
         source = Some(Box::new(command));
@@ -101,6 +108,37 @@ pub fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
         prefix: address.prefix,
         limiter: Some(options.new_limiter()),
     })
+}
+
+/// Returns the endpoint that [`open`] would take from the settings, if any.
+///
+/// # Errors
+/// Fails if a setting is invalid.
+pub fn endpoint(url: &Url, options: &mut OpenOptions) -> Result<Option<Endpoint>> {
+    let settings = load(url, options)?;
+    if !settings.is_on(EMULATOR) {
+        return Ok(settings.first(&[ENDPOINT]).map(described));
+    }
+    let (address, origin) = match options.variables.get(EMULATOR_VARIABLE) {
+        Some(address) => (address, format!("the environment variable {EMULATOR_VARIABLE}")),
+        None => (EMULATOR_URL, Diagnosis::new(&settings).origin(EMULATOR)),
+    };
+    Ok(Some(Endpoint { url: shown_endpoint(address), origin }))
+}
+
+/// Merges the options, the variables and the connection string.
+fn load(url: &Url, options: &mut OpenOptions) -> Result<Settings<AzureConfigKey>> {
+    let string_option = take_option(&mut options.store_options, connection_string::OPTION_NAMES);
+    let mut settings = Settings::load(&VARIABLES, &options.variables, &options.store_options)?;
+    if !connection_string::apply(string_option, url, &mut settings)? {
+        location::add_generic_endpoint(&mut settings)?;
+    }
+    // Only a managed identity needs this endpoint.
+    if options.credentials.is_none() && settings.first(&CREDENTIAL_SETTINGS).is_none() {
+        settings.add_alias("AZURE_IDENTITY_ENDPOINT", "azure_msi_endpoint")?;
+        settings.add_alias("AZURE_MSI_ENDPOINT", "azure_msi_endpoint")?;
+    }
+    Ok(settings)
 }
 
 /// Configures `builder` for the Azurite emulator. The endpoint must already be set.

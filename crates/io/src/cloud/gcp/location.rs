@@ -9,11 +9,20 @@ use url::Url;
 
 use crate::cloud::gcp::credentials::base_url_in;
 use crate::cloud::location::{
-    StoreAddress, bucket_twice, ends_with_bucket, parse_endpoint, server_of, without_last_slash,
+    StoreAddress, bucket_twice, parse_endpoint, remove_bucket, without_last_slash,
 };
-use crate::cloud::settings::Settings;
+use crate::cloud::settings::{Settings, host_in, server_of};
 
 const GOOGLE: &str = "storage.googleapis.com";
+
+/// Whether `address` belongs to another of Google's services. Programs that use Gemini or Maps also
+/// have a `GOOGLE_BASE_URL`, and those servers must not get our requests and their token.
+pub(super) fn is_other_service(address: &str) -> bool {
+    let host = host_in(address);
+    let is_google = host.ends_with(".googleapis.com") || host.ends_with(".google.com");
+    // The user chooses the name of a Private Service Connect endpoint, under `p.googleapis.com`.
+    is_google && !host.contains("storage") && !host.ends_with(".p.googleapis.com")
+}
 
 /// Sets the bucket and endpoint on `builder`, which must already have `settings` applied. `key` is
 /// the service account key as JSON, if a setting has one or names its file.
@@ -35,16 +44,16 @@ pub(super) fn locate(
     let mut base_url = format!("https://{GOOGLE}");
 
     if let Some(endpoint) = settings.get("google_base_url") {
-        let endpoint = parse_endpoint(url, endpoint)?;
-        address.server = server_of(&endpoint);
-
-        // The builder adds the bucket to every path. If the endpoint already includes it, in its
-        // host or at the end of its path, the records would end up in a folder of that name, where
-        // other processes don't look.
-        let host_is_bucket = address.server == format!("{}.{GOOGLE}", address.bucket);
-        if host_is_bucket || ends_with_bucket(&endpoint, &address.bucket) {
-            return Err(bucket_twice(url));
+        let mut endpoint = parse_endpoint(url, endpoint)?;
+        // The builder adds the bucket to every path, so the endpoint must not include it.
+        let had_bucket_in_path = remove_bucket(&mut endpoint, &address.bucket);
+        if server_of(&endpoint) == format!("{}.{GOOGLE}", address.bucket) {
+            if had_bucket_in_path {
+                return Err(bucket_twice(url));
+            }
+            endpoint.set_host(Some(GOOGLE)).expect("is a valid host");
         }
+        address.server = server_of(&endpoint);
         // The builder adds its own slash. A double slash would change the request paths, and we
         // wouldn't find the records that other processes use.
         base_url = without_last_slash(&endpoint);

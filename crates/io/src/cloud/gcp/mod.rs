@@ -8,7 +8,7 @@ mod credentials;
 mod location;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder, GoogleConfigKey};
@@ -22,18 +22,19 @@ use crate::cloud::credentials::diagnosis::Diagnosis;
 use crate::cloud::credentials::{RESTART_ADVICE, Source};
 use crate::cloud::delete::{Google, deleter};
 use crate::cloud::gcp::credentials::{
-    CredentialFile, Login, MetadataService, TokenExchange, UserLogin, key_source,
+    CredentialFile, Login, MetadataService, TokenExchange, UserLogin, base_url_in, key_source,
 };
 use crate::cloud::http::clients::HttpClients;
+use crate::cloud::location::{described, shown_endpoint};
 use crate::cloud::settings::{ProviderVariables, Rank, Settings};
-use crate::config::options::OpenOptions;
+use crate::config::options::{Endpoint, OpenOptions};
 use crate::platform::{GCLOUD_DIR, GCLOUD_PARENT_VARIABLE};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::process_local::ProcessLocal;
 
 const VARIABLES: ProviderVariables = ProviderVariables {
     prefix: "GOOGLE_",
-    synonyms: &[("SERVICE_ACCOUNT", "google_service_account")],
+    synonyms: &[],
     without_option: &[
         "CLOUDSDK_CONFIG",
         "GCE_METADATA_HOST",
@@ -41,6 +42,9 @@ const VARIABLES: ProviderVariables = ProviderVariables {
         "GCE_METADATA_ROOT",
         "STORAGE_EMULATOR_HOST",
     ],
+    is_trusted: |variable, value| {
+        variable != "GOOGLE_BASE_URL" || !location::is_other_service(value)
+    },
 };
 
 /// The hint shown when no credentials are found.
@@ -64,6 +68,7 @@ pub fn open(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
     // Settings come from environment variables and options. Options take precedence.
     let mut settings = Settings::load(&VARIABLES, &options.variables, &options.store_options)?;
     let is_emulator = add_emulator(&mut settings)?;
+    reject_generic_key(&settings, options)?;
     let mut diagnosis = Diagnosis::new(&settings);
     let key_file = key_file(&settings, &diagnosis)?;
     let key = key_file.as_ref().map(CredentialFile::text).transpose()?;
@@ -123,6 +128,63 @@ pub fn open(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
         prefix: address.prefix,
         limiter: Some(options.new_limiter()),
     })
+}
+
+/// Returns the endpoint that [`open`] would take from the settings, if any.
+///
+/// # Errors
+/// Fails if a setting is invalid.
+pub fn endpoint(options: &OpenOptions) -> Result<Option<Endpoint>> {
+    let mut settings = Settings::load(&VARIABLES, &options.variables, &options.store_options)?;
+    add_emulator(&mut settings)?;
+    let setting = settings.first(&[
+        "google_base_url",
+        "google_service_account",
+        "google_service_account_key",
+    ]);
+    let Some(setting) = setting else { return Ok(None) };
+    if setting.name == "google_base_url" {
+        return Ok(Some(described(setting)));
+    }
+    let origin = setting.shown_origin();
+    let key = if setting.is_key_file() {
+        CredentialFile::new(&setting.value, origin.clone()).text()?
+    } else {
+        setting.value.clone()
+    };
+    Ok(base_url_in(&key).map(|server| Endpoint { url: shown_endpoint(&server), origin }))
+}
+
+/// Rejects a key file in `SERVICE_ACCOUNT` if ignoring it would change the identity or the server
+/// that `object_store`'s other users get from it.
+///
+/// We never use that variable, which usually holds another program's account name or address.
+fn reject_generic_key(settings: &Settings<GoogleConfigKey>, options: &OpenOptions) -> Result<()> {
+    let read = |path: &str| CredentialFile::new(path, String::new()).text().ok();
+    // Reading anything but a regular file could block.
+    let path = options.variables.get("SERVICE_ACCOUNT").filter(|path| Path::new(path).is_file());
+    let Some(key) = path.and_then(read).filter(|text| text.contains("\"private_key\"")) else {
+        return Ok(());
+    };
+    let has_same_key = |name| settings.get(name).and_then(read).is_some_and(|it| it == key);
+    let is_replaced = settings.is_option("google_service_account")
+        || settings.contains("google_service_account_key")
+        || has_same_key("google_service_account");
+
+    let keeps_server = base_url_in(&key).is_none() || settings.contains("google_base_url");
+    let keeps_identity = options.credentials.is_some()
+        || settings.contains("google_bearer_token")
+        || (!settings.contains("google_service_account")
+            && has_same_key("google_application_credentials"));
+    if is_replaced || (keeps_server && keeps_identity) {
+        return Ok(());
+    }
+    let message = "the environment variable SERVICE_ACCOUNT names a key file, which would be \
+                   ignored, because other programs use that name too";
+    Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(
+        "to use that key, name it in GOOGLE_SERVICE_ACCOUNT; otherwise unset the variable, or \
+         ignore it with the empty store option google_service_account=",
+    ))
 }
 
 /// Returns the service account's key file, if a setting names one.
