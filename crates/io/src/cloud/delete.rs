@@ -25,6 +25,7 @@ use crate::cloud::build::BuiltStore;
 use crate::cloud::http::body;
 
 /// The provider-specific parts of a delete.
+#[async_trait]
 pub(super) trait Provider: fmt::Debug + Send + Sync + 'static {
     type Credential: PartialEq + Send + Sync + 'static;
 
@@ -38,7 +39,7 @@ pub(super) trait Provider: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    fn sign(&self, request: &mut HttpRequest, credential: &Self::Credential) -> Result<()>;
+    async fn sign(&self, request: &mut HttpRequest, credential: &Self::Credential) -> Result<()>;
 }
 
 #[cfg(feature = "aws-base")]
@@ -46,16 +47,40 @@ pub(super) trait Provider: fmt::Debug + Send + Sync + 'static {
 pub(super) struct Amazon {
     pub(super) region: String,
     pub(super) requester_pays: bool,
+    /// Set for a directory bucket, whose requests `reqsign` signs in this context.
+    pub(super) express: Option<reqsign_core::Context>,
 }
 
 #[cfg(feature = "aws-base")]
+#[async_trait]
 impl Provider for Amazon {
     type Credential = object_store::aws::AwsCredential;
 
-    fn sign(&self, request: &mut HttpRequest, credential: &Self::Credential) -> Result<()> {
-        object_store::aws::AwsAuthorizer::new(credential, "s3", &self.region)
-            .with_request_payer(self.requester_pays)
-            .try_authorize(request, None)
+    async fn sign(&self, request: &mut HttpRequest, credential: &Self::Credential) -> Result<()> {
+        use reqsign_core::SignRequest;
+
+        let Some(context) = &self.express else {
+            return object_store::aws::AwsAuthorizer::new(credential, "s3", &self.region)
+                .with_request_payer(self.requester_pays)
+                .try_authorize(request, None);
+        };
+
+        // `object_store` doesn't expose its session, but S3 Express also accepts ordinary keys.
+        // `AwsAuthorizer` would encode the path twice for any service other than `s3`.
+        let signer = reqsign_aws_v4::RequestSigner::new("s3express", &self.region)
+            .with_standard_session_token();
+        let keys = reqsign_aws_v4::Credential {
+            access_key_id: credential.key_id.clone(),
+            secret_access_key: credential.secret_key.clone(),
+            session_token: credential.token.clone(),
+            expires_in: None,
+        };
+        let (mut head, body) = request.clone().into_parts();
+        // Discard the signer's error, which could quote the keys.
+        let signed = signer.sign_request(context, &mut head, Some(&keys), None).await;
+        signed.map_err(|_| generic("the credentials cannot sign a request"))?;
+        *request = HttpRequest::from_parts(head, body);
+        Ok(())
     }
 }
 
@@ -67,6 +92,7 @@ pub(super) struct Azure {
 }
 
 #[cfg(feature = "azure-base")]
+#[async_trait]
 impl Provider for Azure {
     type Credential = object_store::azure::AzureCredential;
 
@@ -78,7 +104,7 @@ impl Provider for Azure {
         Some(url.into())
     }
 
-    fn sign(&self, request: &mut HttpRequest, credential: &Self::Credential) -> Result<()> {
+    async fn sign(&self, request: &mut HttpRequest, credential: &Self::Credential) -> Result<()> {
         object_store::azure::AzureAuthorizer::new(credential, &self.account).try_authorize(request)
     }
 }
@@ -92,6 +118,7 @@ pub(super) struct Google {
 }
 
 #[cfg(feature = "gcp-base")]
+#[async_trait]
 impl Provider for Google {
     type Credential = object_store::gcp::GcpCredential;
 
@@ -111,7 +138,7 @@ impl Provider for Google {
         Some(format!("{}/{bucket}/{key}", self.base_url))
     }
 
-    fn sign(&self, request: &mut HttpRequest, credential: &Self::Credential) -> Result<()> {
+    async fn sign(&self, request: &mut HttpRequest, credential: &Self::Credential) -> Result<()> {
         // The token is empty when we're using an emulator.
         if !credential.bearer.is_empty() {
             let value = HeaderValue::try_from(format!("Bearer {}", credential.bearer));
@@ -172,7 +199,7 @@ impl<P: Provider> Bucket<P> {
         let url = request.uri().to_string();
         if !self.skips_signature {
             let credential = self.built.store.credential().await?;
-            self.provider.sign(&mut request, &credential)?;
+            self.provider.sign(&mut request, &credential).await?;
         }
 
         let response = self.built.client.execute(request).await.map_err(generic)?;

@@ -129,6 +129,9 @@ pub(super) fn recognise(error: &(dyn StdError + 'static)) -> Option<&'static Kno
     // Each of these scans the whole text, which is too slow to repeat for every row.
     let response = text.response();
     let code = text.code();
+    if code == Some("AccessDenied") && !asks_for_retry && text.is_about_session() {
+        return Some(&SESSION_DENIED);
+    }
     KNOWN_ERRORS
         .iter()
         .filter(|known| known.retry_class == RetryClass::Transient || !asks_for_retry)
@@ -147,6 +150,15 @@ const UNKNOWN_REFUSAL: KnownError = KnownError {
     message: "the store refuses the request",
     hint: "look up its error code in the store's documentation, and check the limits and settings \
            of the bucket",
+};
+
+/// The row for a denied `CreateSession`, which comes before every other request to S3 Express. The
+/// response is the same as for any other denial.
+const SESSION_DENIED: KnownError = KnownError {
+    matchers: &[],
+    retry_class: RetryClass::Permanent(PermissionDenied),
+    message: DENIED,
+    hint: "allow s3express:CreateSession on the directory bucket",
 };
 
 impl Matcher {
@@ -569,6 +581,12 @@ const KNOWN_ERRORS: &[KnownError] = &[
         retry_class: RetryClass::Permanent(UnfitStore),
         message: "the store does not support a request that locks need",
         hint: "run `leaselock doctor` to see what this store supports",
+    },
+    KnownError {
+        matchers: &[(Google, Phrase("requires appendable objects"))],
+        retry_class: RetryClass::Permanent(UnfitStore),
+        message: "the bucket is zonal (Rapid), so it refuses ordinary uploads",
+        hint: "keep the locks in a regional bucket",
     },
     KnownError {
         matchers: &[

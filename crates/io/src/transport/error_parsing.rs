@@ -63,6 +63,11 @@ impl ErrorText {
         }
     }
 
+    /// Whether the failed request was for an S3 Express session.
+    pub(super) fn is_about_session(&self) -> bool {
+        self.whole.contains("Error performing CreateSession request")
+    }
+
     /// Returns the HTTP status. A user-supplied store may use batch deletes, for which Azure
     /// reports each object's status as its error code.
     pub(super) fn status(&self) -> Option<u16> {

@@ -25,6 +25,7 @@ mod profile_syntax;
 mod sts;
 mod write_headers;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
@@ -36,14 +37,14 @@ use crate::cloud::aws::credentials::{AwsSources, CREDENTIAL_HELP, uses_web_ident
 use crate::cloud::aws::endpoints::HostPreferences;
 use crate::cloud::aws::profile::{PROFILE_OPTION, Profile, ProfileChoice, is_true};
 use crate::cloud::build::{build_store, configured_builder, finish};
-use crate::cloud::credentials::Source;
 use crate::cloud::credentials::client::CredentialConnector;
 use crate::cloud::credentials::diagnosis::Diagnosis;
+use crate::cloud::credentials::{Source, reqsign};
 use crate::cloud::delete::{Amazon, deleter};
 use crate::cloud::http::ca_files::CaSource;
 use crate::cloud::http::clients::HttpClients;
 use crate::cloud::location::described;
-use crate::cloud::settings::{ProviderVariables, Rank, Settings, take_option};
+use crate::cloud::settings::{ProviderVariables, Rank, Settings, means_on, take_option};
 use crate::config::options::{Endpoint, OpenOptions};
 use crate::runtime::variables::Variables;
 
@@ -114,11 +115,10 @@ pub fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     // The profile may select the account, so it's part of the store's identity.
     let identity = address.identity(&settings, Some(choice.name()));
 
-    let provider = provider_for_deletes(&builder, &settings);
-
     let clients = HttpClients::new(options)?.with_ca_file(ca_file(&options.variables, &profile));
     let connector =
         CredentialConnector::new(options.clock.clone(), clients, settings.is_on("allow_http"));
+    let provider = provider_for_deletes(&builder, &settings, &connector);
     let source: Option<Box<dyn Source<_>>> = if settings_decide_signing {
         None
     } else {
@@ -142,7 +142,7 @@ pub fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
             takes_offset: !needs_whole_folders,
         }),
         unsigned: Some(Arc::new(built.client.clone())),
-        deleter: provider.map(|provider| deleter(provider, built, skips_signature)),
+        deleter: Some(deleter(provider, built, skips_signature)),
         // An S3 ETag is usually a digest of the body, so identical bodies get identical versions.
         backend: Backend::Cloud { has_digest_etags: true },
         identity: Some(identity),
@@ -187,22 +187,27 @@ fn load(
     Ok((settings, choice, profile))
 }
 
-/// Returns the parameters for signing a conditional delete. Returns `None` for a directory bucket,
-/// because `object_store` signs those requests with a session that it doesn't expose.
+/// Returns the parameters for signing a conditional delete.
 fn provider_for_deletes(
     builder: &AmazonS3Builder,
     settings: &Settings<AmazonS3ConfigKey>,
-) -> Option<Amazon> {
-    let express = builder.get_config_value(&AmazonS3ConfigKey::S3Express);
-    if settings.is_on("aws_s3_express") || express.as_deref() == Some("true") {
-        return None;
-    }
+    connector: &CredentialConnector,
+) -> Amazon {
+    let is_express =
+        builder.get_config_value(&AmazonS3ConfigKey::S3Express).is_some_and(|it| means_on(&it));
+    let context = || {
+        reqsign::context(
+            settings.variables(),
+            HashMap::new(),
+            reqsign::Http::new(connector, settings),
+        )
+    };
     let payer = settings.get("aws_request_payer").unwrap_or_default();
-    Some(Amazon {
-        region: builder.get_config_value(&AmazonS3ConfigKey::Region)?,
-        requester_pays: settings.is_on("aws_request_payer")
-            || payer.eq_ignore_ascii_case("requester"),
-    })
+    Amazon {
+        region: builder.get_config_value(&AmazonS3ConfigKey::Region).expect("`locate` sets it"),
+        requester_pays: means_on(payer) || payer.eq_ignore_ascii_case("requester"),
+        express: is_express.then(context),
+    }
 }
 
 /// Removes environment variables that would interfere with an option of a different name.
