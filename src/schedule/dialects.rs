@@ -9,7 +9,7 @@
 use jiff::Span;
 
 use super::fields::{self, named_weekdays};
-use super::pattern::Pattern;
+use super::pattern::{Pattern, days_before_last};
 
 /// The largest seconds field that we simply drop. A call in the last tenth of a minute may count
 /// towards the next minute, so dropping a later second isn't safe.
@@ -183,7 +183,8 @@ fn with_second(second: &str, fields: [&str; 5]) -> Option<String> {
     // weekday a step starts from, and on the rarer uses of `L`.
     let has_both_days = day != "*" && weekday != "*" && !weekday.starts_with('+');
     let has_open_step = weekday.split(',').any(|item| item.contains('/') && !item.contains('-'));
-    let has_rare_last = (day.contains('L') && !matches!(day, "L" | "LW")) || weekday == "L";
+    let is_usual_last = matches!(day, "L" | "LW") || days_before_last(day).is_some();
+    let has_rare_last = (day.contains('L') && !is_usual_last) || weekday == "L";
     if has_both_days || has_open_step || has_rare_last {
         return None;
     }

@@ -4,8 +4,8 @@
 //! changed. croner can search within a zone itself, but we need different rules for missing and
 //! repeated hours, and those rules must also apply to durations.
 
-use croner::Cron;
 use croner::parser::CronParser;
+use croner::{Cron, Direction};
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use jiff::{Span, SpanRelativeTo, Timestamp};
@@ -18,13 +18,21 @@ const MAX_DURATION: i64 = 3660 * DAY;
 
 const MINUTE_FIELD: usize = 0;
 const HOUR_FIELD: usize = 1;
+const DAY_FIELD: usize = 2;
+
+const MONTH_LENGTHS: [i8; 4] = [28, 29, 30, 31];
+/// The longest gap between two firings, in months: 29 February can take 40 years to fall on the
+/// same weekday again.
+const MAX_GAP: usize = 40 * 12;
 
 const EXAMPLES: &str = "use five fields such as '30 1 * * *' (minute, hour, day of the month, month, \
                         day of the week), a name such as @daily, or a duration such as 10m";
 
 #[derive(Clone)]
 pub(super) enum Pattern {
-    Cron(Box<Cron>),
+    /// One expression, or one for each of the [`MONTH_LENGTHS`] if it has a day such as `L-2`,
+    /// which croner lacks. They differ only in their day of the month.
+    Cron(Vec<Cron>),
     /// Fires at every multiple of this many seconds.
     Every(i64),
 }
@@ -67,11 +75,15 @@ impl Pattern {
     fn parse_cron(text: &str) -> Result<Self, Refusal> {
         // Kubernetes and croniter accept steps such as `5/15`, which croner calls sloppy.
         let parser = CronParser::builder().sloppy_ranges(true).build();
-        let Ok(cron) = parser.parse(text) else {
+        let mut texts = MONTH_LENGTHS.map(|length| for_month_of(length, text)).to_vec();
+        if texts.iter().all(|other| *other == texts[0]) {
+            texts.truncate(1);
+        }
+        let Ok(crons) = texts.iter().map(|text| parser.parse(text)).collect() else {
             return Err(invalid_field(text, &parser));
         };
 
-        let pattern = Self::Cron(Box::new(cron));
+        let pattern = Self::Cron(crons);
         if pattern.at_or_after(0).is_none() {
             return Err(refusal("it never fires", "choose a day that these months have"));
         }
@@ -98,7 +110,7 @@ impl Pattern {
     /// Returns the first matching time at or after `time`.
     pub(super) fn at_or_after(&self, time: i64) -> Option<i64> {
         match self {
-            Self::Cron(cron) => to_seconds(cron.find_next_occurrence(&to_civil(time)?, true).ok()?),
+            Self::Cron(crons) => search(crons, time, Direction::Forward),
             Self::Every(length) => Some(time + (-time).rem_euclid(*length)),
         }
     }
@@ -106,9 +118,7 @@ impl Pattern {
     /// Returns the last matching time at or before `time`.
     pub(super) fn at_or_before(&self, time: i64) -> Option<i64> {
         match self {
-            Self::Cron(cron) => {
-                to_seconds(cron.find_previous_occurrence(&to_civil(time)?, true).ok()?)
-            }
+            Self::Cron(crons) => search(crons, time, Direction::Backward),
             Self::Every(length) => Some(time - time.rem_euclid(*length)),
         }
     }
@@ -118,8 +128,8 @@ impl Pattern {
     /// as India's, whose offset from UTC isn't a whole number of hours.
     pub(super) fn suits_every_zone(&self) -> bool {
         match self {
-            Self::Cron(cron) => {
-                let mut days = cron.as_str().split(' ').skip(HOUR_FIELD + 1);
+            Self::Cron(crons) => {
+                let mut days = crons[0].as_str().split(' ').skip(HOUR_FIELD + 1);
                 let has_every_day = days.all(|field| matches!(field, "*" | "?"));
 
                 let fires_at = |time: &i64| self.at_or_after(*time) == Some(*time);
@@ -128,7 +138,7 @@ impl Pattern {
                 let is_even =
                     firings.windows(3).all(|three| three[1] - three[0] == three[2] - three[1]);
 
-                has_every_day && has_every_hour(cron) && is_even
+                has_every_day && has_every_hour(crons) && is_even
             }
             Self::Every(length) => *length <= HOUR,
         }
@@ -138,7 +148,7 @@ impl Pattern {
     /// the hour is `*`, so an extra period there would only be reported as skipped.
     pub(super) fn makes_up_for_missing_times(&self) -> bool {
         match self {
-            Self::Cron(cron) => !(has_every_hour(cron) && begins_with_star(cron, HOUR_FIELD)),
+            Self::Cron(crons) => !(has_every_hour(crons) && begins_with_star(crons, HOUR_FIELD)),
             Self::Every(length) => *length > HOUR,
         }
     }
@@ -148,23 +158,70 @@ impl Pattern {
     /// cron.
     pub(super) fn fires_again_at_repeated_times(&self) -> bool {
         match self {
-            Self::Cron(cron) => {
-                has_every_hour(cron)
-                    || begins_with_star(cron, MINUTE_FIELD)
-                    || begins_with_star(cron, HOUR_FIELD)
+            Self::Cron(crons) => {
+                has_every_hour(crons)
+                    || begins_with_star(crons, MINUTE_FIELD)
+                    || begins_with_star(crons, HOUR_FIELD)
             }
             Self::Every(length) => *length < DAY,
         }
     }
 }
 
-fn has_every_hour(cron: &Cron) -> bool {
-    cron.pattern.hours.values().len() == 24
+/// Returns `n` if `item` is `L-n`, which means `n` days before the last day of the month.
+pub(super) fn days_before_last(item: &str) -> Option<i8> {
+    let days = item.strip_prefix(['L', 'l'])?.strip_prefix('-')?;
+    days.parse().ok().filter(|days| (0..=30).contains(days))
+}
+
+/// Replaces each day such as `L-2` in `text` with its number in a month of `length` days.
+fn for_month_of(length: i8, text: &str) -> String {
+    let numbered = |item: &str| match days_before_last(item) {
+        Some(days) if days < length => (length - days).to_string(),
+        // This month is too short to have that day, so it has no 31st either.
+        Some(_) => "31".to_owned(),
+        None => item.to_owned(),
+    };
+    let mut fields: Vec<_> = text.split(' ').map(str::to_owned).collect();
+    if let Some(days) = fields.get_mut(DAY_FIELD) {
+        *days = days.split(',').map(numbered).collect::<Vec<_>>().join(",");
+    }
+    fields.join(" ")
+}
+
+/// Returns the nearest match of a [`Pattern::Cron`] in `direction`, which may be `time` itself.
+fn search(crons: &[Cron], mut time: i64, direction: Direction) -> Option<i64> {
+    let find = |cron: &Cron, from: DateTime| match direction {
+        Direction::Forward => to_seconds(cron.find_next_occurrence(&from, true).ok()?),
+        Direction::Backward => to_seconds(cron.find_previous_occurrence(&from, true).ok()?),
+    };
+    if let [cron] = crons {
+        return find(cron, to_civil(time)?);
+    }
+
+    // Each expression is right only in months of its own length, so search one month at a time.
+    for _ in 0..=MAX_GAP {
+        let from = to_civil(time)?;
+        let length = from.days_in_month();
+        let start = to_seconds(from.first_of_month().start_of_day())?;
+        let month = start..start + i64::from(length) * DAY;
+
+        let cron = &crons[MONTH_LENGTHS.iter().position(|it| *it == length)?];
+        if let Some(found) = find(cron, from).filter(|found| month.contains(found)) {
+            return Some(found);
+        }
+        time = if direction == Direction::Forward { month.end } else { month.start - 1 };
+    }
+    None
+}
+
+fn has_every_hour(crons: &[Cron]) -> bool {
+    crons[0].pattern.hours.values().len() == 24
 }
 
 /// Also works for names such as `@hourly`, because croner has expanded them to five fields.
-fn begins_with_star(cron: &Cron, field: usize) -> bool {
-    cron.as_str().split(' ').nth(field).is_some_and(|field| field.starts_with('*'))
+fn begins_with_star(crons: &[Cron], field: usize) -> bool {
+    crons[0].as_str().split(' ').nth(field).is_some_and(|field| field.starts_with('*'))
 }
 
 fn to_civil(seconds: i64) -> Option<DateTime> {
@@ -192,7 +249,7 @@ fn invalid_field(text: &str, parser: &CronParser) -> Refusal {
     for (index, (field, (name, values))) in text.split(' ').zip(FIELDS).enumerate() {
         let mut alone = ["*"; 5];
         alone[index] = field;
-        if parser.parse(&alone.join(" ")).is_err() {
+        if parser.parse(&for_month_of(31, &alone.join(" "))).is_err() {
             let hint = format!(
                 "the {name} is {values}, or *, a list (1,3), a range (1-5) or a step (*/2)"
             );

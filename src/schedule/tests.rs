@@ -267,6 +267,20 @@ fn days_have_their_usual_names_and_numbers() {
 }
 
 #[test]
+fn days_can_count_back_from_the_end_of_the_month() {
+    assert_days("0 0 L-2 * *", &["2024-01-29", "2024-02-27", "2024-03-29", "2024-04-28"]);
+    assert_days("0 0 l-0 FEB ?", &["2024-02-29", "2025-02-28"]);
+    assert_days("0 0 15,L-1,L * *", &["2024-01-15", "2024-01-30", "2024-01-31", "2024-02-15"]);
+    assert_days("0 0 L-30 * *", &["2024-01-01", "2024-03-01", "2024-05-01"]);
+    assert_days("0 0 L-28 2 *", &["2024-02-01", "2028-02-01"]);
+    assert_days("0 0 L-2 * +FRI", &["2024-03-29", "2024-06-28"]);
+
+    let period = schedule("30 9 L-2 * *", BERLIN).period_at(at("2025-03-28T12:00:00Z")).unwrap();
+    assert_eq!(period.start_text(), "2025-02-26T09:30:00+01:00");
+    assert_eq!(period.end_text(), "2025-03-29T09:30:00+01:00");
+}
+
+#[test]
 fn durations_count_from_1970_on_the_clock_of_the_zone() {
     let noon = "2024-06-01T12:04:00Z";
     assert_starts("10m", "UTC", noon, &["01 12:10+00:00", "01 12:20+00:00"]);
@@ -329,6 +343,9 @@ fn bad_expressions_are_refused_with_the_reason() {
         ("0 0 1 MÄR *", "its month cannot be"),
         ("0 0 * * 8", "its day of the week cannot be"),
         ("0 0 30 2 *", "never fires"),
+        ("0 0 L-29 2 *", "never fires"),
+        ("0 0 L-31 * *", "its day of the month cannot be"),
+        ("0 0 L-2 13 *", "its month cannot be"),
         ("@reboot", "is an event"),
         ("@every 10M", "not a known schedule name"),
         ("CRON_TZ=Atlantis 0 0 * * *", "not a known time zone"),
@@ -415,6 +432,7 @@ fn spelling_with_one_meaning_is_translated() {
         ("0/30 * * * * ?", "30s"),
         ("0 15 10 ? * FRI#3", "15 10 * * FRI#3"),
         ("0 15 10 L * ? *", "15 10 L * *"),
+        ("0 15 10 L-2 * ?", "15 10 L-2 * *"),
         ("0 15 10 LW * ?", "15 10 LW * *"),
         ("0 15 10 * * * *", "15 10 * * *"),
         // AWS
@@ -511,7 +529,7 @@ fn expression_without_a_certain_translation_gets_none() {
         "0 0 9 1-7 * MON",
         "0 0 9 * * */2",
         "0 0 9 ? * L",
-        "0 0 9 L-2 * ?",
+        "0 0 9 1,L * ?",
         "0 0 9 ? * 0 *",
         "0 0 9 * * ? 2030",
         "cron(0 9 * * ? 2030)",
@@ -539,6 +557,22 @@ fn only_zones_on_which_hosts_agree_are_accepted() {
     for zone in ["", "Berlin", "CEST", "+02:00", "localtime", "Etc/Unknown", "/etc/localtime"] {
         let error = Schedule::parse("@daily", Some(zone)).unwrap_err();
         assert_eq!(error.message(), format!("{zone:?} is not a known time zone"));
+    }
+}
+
+#[test]
+fn fixed_offset_is_refused_with_the_nearest_names() {
+    for (offset, names) in [
+        ("+02:00", &[BERLIN, "Europe/Athens", "Etc/GMT-2"][..]),
+        ("UTC-5", &[NEW_YORK, "Etc/GMT+5"]),
+        ("gmt+0530", &["Asia/Kolkata"]),
+        ("+5:45", &["Asia/Kathmandu"]),
+        ("+09:05", &["Asia/Tokyo"]),
+        ("+00:00", &["UTC"]),
+    ] {
+        let error = Schedule::parse("@daily", Some(offset)).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidOptions);
+        assert!(names.iter().all(|name| error.hint().unwrap().contains(name)), "{error:?}");
     }
 }
 
