@@ -59,7 +59,7 @@ class Decorated:
         return Template(text, self._public_signature.parameters, self._name())
 
     def fill(
-        self, templates: list[Template], arguments: Any, named: Any, check: Callable[[str], None] | None = None
+        self, templates: list[Template], arguments: Any, named: Any, check: Callable[[str, str], None] | None = None
     ) -> list[str]:
         """Return the names for one call, by filling in each of `templates`."""
         values = self.values(arguments, named)

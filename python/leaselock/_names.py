@@ -60,16 +60,17 @@ def escape(text: str | bytes) -> str:
     return checked(_leaselock.escape_bytes(text))
 
 
-def check_key(key: str) -> None:
+def check_key(key: str, template: str | None = None) -> None:
     """Raise `InvalidName` if the key looks like it was built incorrectly.
 
     We only see the final string, so we look for signs of three mistakes: a
-    template field that was never filled in, a missing value, and an object's
-    default `repr`.
+    variable that was never filled in, a missing value, and an object's default
+    `repr`. If a decorator built the key, we look for variables only in its
+    `template`, since the values that it filled in are data.
     """
     import re
 
-    checked(_leaselock.check_key(key))
+    checked(_leaselock.check_key(key, key if template is None else template))
     # Check for the bracket first. Few keys have one, and compiling a regex takes longer than running a payment.
     if "<" in key and re.search(MEMORY_ADDRESS, key):
         raise InvalidName(f"the key {key!r} contains the memory address of an object: use the object's id instead")
@@ -99,13 +100,14 @@ class Template:
             if before is not None and after is not None and not between:
                 raise ValueError(f"{text!r} needs a '/' between its fields: 1 and 23 would be the same as 12 and 3")
 
-    def fill(self, arguments: Mapping[str, Any], check: Callable[[str], None] | None = None) -> str:
+    def fill(self, arguments: Mapping[str, Any], check: Callable[[str, str], None] | None = None) -> str:
         """Return the name for one call.
 
         Raises `InvalidName` if a value doesn't identify the work.
 
         `check` is passed the name with the escaped strings left out. Those come
-        from end users, who may call themselves "None" or "j.null".
+        from end users, who may call themselves "None" or "j.null". It's also
+        passed the name with all values left out.
         """
         import string
 
@@ -131,7 +133,7 @@ class Template:
             filled += text
             unescaped += "…" if spec == "escape" and isinstance(value, (str, bytes)) else text
         if check is not None:
-            check(unescaped)
+            check(unescaped, "".join(text if field is None else text + "…" for text, field, _, _ in self._pieces))
         return filled
 
     def _text_of(self, field: str, value: Any, spec: str, conversion: str | None) -> str:

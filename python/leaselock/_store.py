@@ -202,7 +202,7 @@ class Store(BaseStore):
           JSON-serializable. `encode` converts the result to a JSON value, and
           `decode` converts that back to the result's class.
         - `trust_key`: if True, accept a key containing a word such as "None",
-          "null" or "undefined", or an unfilled placeholder such as "{order}".
+          "null" or "undefined", or a variable such as "{order}" or "$(date)".
           By default such a key raises `InvalidName`, because unrelated calls
           would share it. Also lets a decorator's key ignore all arguments.
         - `retention`: how many seconds a success counts for. After that, the

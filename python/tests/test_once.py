@@ -613,13 +613,31 @@ def test_escaped_value_that_only_resembles_a_missing_value_is_accepted(store, us
 def test_braces_around_a_variable_are_refused_unless_they_are_trusted_or_escaped(store):
     with pytest.raises(leaselock.InvalidName):
         store.once("pay/{order}").run(never)
-    with pytest.raises(leaselock.InvalidName):
-        store.once("pay/{order}")(lambda order: never())("{id}")
 
     assert store.once("pay/{order}", trust_key=True).run(lambda: 1) == 1
     assert store.once("pay/{order}").forget(force=True)["result"] == 1
     assert store.once("pay/{order:escape}")(lambda order: 2)("{id}") == 2
     assert store.once("pay/{a3bb189e-8bf9-3888-9912-ace4e6543002}").run(lambda: 3) == 3
+
+
+@pytest.mark.parametrize("text", ["{id}", "${DAY}", "$(date +%F)", "`date`", "%DATE%"])
+def test_variable_is_refused_in_a_key_but_not_in_a_value_that_a_decorator_fills_in(store, text):
+    template = text.replace("{", "{{").replace("}", "}}") + "/{order}"
+    for call in [
+        lambda: store.once(f"pay/{text}").run(never),
+        lambda: store.each(f"pay/{text}").run(["a"], never),
+        lambda: store.once(template)(lambda order: never())(7),
+    ]:
+        with pytest.raises(leaselock.InvalidName):
+            call()
+
+    assert store.once("pay/{order}")(lambda guard, order: guard.key)(text) == f"pay/{text}"
+    assert store.each("batch").run([text], str)["done"] == 1
+
+
+@pytest.mark.parametrize(("template", "key"), [("US${id}", "US$ana"), ("{{{id}}}", "{ana}"), ("{{u:{id}}}", "{u:ana}")])
+def test_signs_around_a_filled_field_are_no_variable(store, template, key):
+    assert store.once(template)(lambda guard, id: guard.key)("ana") == key
 
 
 def test_constant_key_on_a_function_with_arguments_is_refused(store):

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use leaselock::each::Each;
 use leaselock::inspect::{Completed, HolderInfo, LockInfo, LockState, Mode};
-use leaselock::once::{Once, Start};
+use leaselock::once::{Once, Start, Written, check_expanded};
 use leaselock::quorum::{Quorum, QuorumLock};
 use leaselock::{ErrorKind, Lock, LockOptions, MultiLock, Store, set_given};
 
@@ -92,6 +92,10 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
             "check that every variable in the key is set; `leaselock escape` makes a valid part \
              from a file path",
         ));
+    }
+    // The library accepts `$NAME`, which may be data in a key that a program has built.
+    if args.once && !args.key.trust_key {
+        args.locks.iter().try_for_each(|key| check_expanded(key, Written::InSettings))?;
     }
     // Report an invalid schedule now, because opening the store may be slow or fail.
     let is_scheduled = args.schedule.parse()?.is_some();

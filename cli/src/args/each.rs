@@ -90,9 +90,10 @@ pub(crate) struct EachArgs {
     #[arg(hide_short_help = true)]
     pub(crate) retention: TimeLimit,
 
-    /// Accept a PREFIX that contains a word such as null, or a {placeholder}
+    /// Accept a PREFIX that contains a word such as null, a $VARIABLE or a {placeholder}
     ///
-    /// These usually mean that a value is missing, so they are refused by default.
+    /// These usually mean that a value is missing or wasn't filled in, so they are refused by
+    /// default.
     #[arg(long, hide_short_help = true)]
     pub(crate) trust_key: bool,
 

@@ -162,9 +162,10 @@ pub(crate) struct KeyArgs {
     #[arg(help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) fingerprint: Option<String>,
 
-    /// Accept a key that contains a word such as null, or a {placeholder}
+    /// Accept a key that contains a word such as null, a $VARIABLE or a {placeholder}
     ///
-    /// These usually mean that a value is missing, so they are refused by default.
+    /// These usually mean that a value is missing or wasn't filled in, so they are refused by
+    /// default.
     #[arg(long, help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) trust_key: bool,
 }
@@ -189,7 +190,7 @@ pub(crate) struct ScheduleArgs {
     ///
     /// Required, unless SCHEDULE names it, or repeats at even intervals of at most an hour, such as
     /// 10m.
-    #[arg(long, value_name = "TIMEZONE")]
+    #[arg(long, value_name = "TIMEZONE", allow_hyphen_values = true)]
     #[arg(help_heading = help::ONCE, hide_short_help = true)]
     timezone: Option<String>,
 }

@@ -94,6 +94,7 @@ mod tables;
 mod terminal;
 mod text_files;
 mod tree;
+mod unexpanded;
 mod unread_log;
 mod values;
 mod waiting;

@@ -59,7 +59,7 @@ fn hint_releases_the_handle() {
 #[test]
 fn hint_shows_the_batch() {
     let sandbox = Sandbox::new();
-    let mut each = sandbox.leaselock(&["each", NAMES[1], "--", "true"]);
+    let mut each = sandbox.leaselock(&["each", "--trust-key", NAMES[1], "--", "true"]);
     assert_code(&finish(each.stdin(list(&sandbox, "x\n"))), 0);
 
     let shown = paste(&sandbox, &sandbox.output(&["status", NAMES[1]]));
@@ -70,7 +70,7 @@ fn hint_shows_the_batch() {
 #[test]
 fn hint_lists_the_failed_items() {
     let sandbox = Sandbox::new();
-    let mut each = sandbox.leaselock(&["each", NAMES[1], "--", "false"]);
+    let mut each = sandbox.leaselock(&["each", "--trust-key", NAMES[1], "--", "false"]);
     let failed = finish(each.stdin(list(&sandbox, "w\nx\ny\nz\nlast\n")));
 
     let listed = paste(&sandbox, &failed);

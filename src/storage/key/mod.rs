@@ -18,6 +18,7 @@
 
 mod emoji;
 pub(crate) mod escape;
+pub(crate) mod unexpanded;
 #[cfg(test)]
 mod vectors;
 

@@ -38,6 +38,7 @@ use url::Url;
 
 use crate::storage::check::verifier::Verifier;
 use crate::storage::key;
+use crate::storage::key::unexpanded::{AZURE_CONTAINERS, Written, variables_in};
 use crate::storage::open::local_store::LocalStore;
 use crate::storage::records::store::RecordStore;
 
@@ -58,6 +59,7 @@ const _: () = {
 /// Fails if the URL or an option is invalid, a withheld option is missing, or the directory is
 /// unusable.
 pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, String)> {
+    reject_tilde(text, &options.variables)?;
     let mut url = Url::parse(text).map_err(|error| not_a_url(text, error))?;
     // Treat az://CONTAINER@ACCOUNT… as an alias of the `abfss` form, which preserves the part
     // before the `@`. `set_scheme` can't fail, since neither scheme is special to the parser.
@@ -65,6 +67,7 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
         let _ = url.set_scheme("abfss");
     }
     reject_misleading(text, &url)?;
+    reject_variables(text, &url)?;
 
     // Extract the options first, because `remove_secrets` drops the query. An option in the URL
     // overrides a caller's option with the same spelling.
@@ -191,6 +194,21 @@ fn assemble(mut opened: OpenedStore, options: OpenOptions) -> RecordStore {
     RecordStore::new(transport.with_hedging(options.hedges), verifier, identity)
 }
 
+/// Rejects `~/locks` and `file://~/locks`. We don't expand the `~`, because cron and `sudo` change
+/// `HOME`, and one setting would then name several stores.
+fn reject_tilde(text: &str, variables: &Variables) -> Result<()> {
+    let path = text.strip_prefix("file://").or(text.strip_prefix("file:")).unwrap_or(text);
+    if !path.starts_with('~') {
+        return Ok(());
+    }
+    // Echo only a plain path, since any other text may be a secret.
+    let below_home = path.strip_prefix("~/").filter(|rest| redact::is_plain(rest));
+    let directory = below_home.and_then(|rest| Some(variables.home()?.join(rest)));
+    let url = directory.and_then(|directory| Url::from_file_path(directory).ok());
+    let url = url.as_ref().map_or("file:// before its absolute path", Url::as_str);
+    Err(invalid_url(text, "~ is not expanded").with_hint(format!("for a directory, write {url}")))
+}
+
 /// Returns the error for a `text` that doesn't parse as a URL. It's usually a plain path, so we
 /// suggest the corresponding URL.
 fn not_a_url(text: &str, error: url::ParseError) -> Error {
@@ -276,6 +294,34 @@ fn reject_misleading(text: &str, url: &Url) -> Result<()> {
         _ => return Ok(()),
     };
     Err(invalid_url(text, fault))
+}
+
+/// Rejects a variable that nothing expanded in the path of `text`, which parses as `url`. Taken
+/// literally, `${STAGE}` would give all stages one store.
+///
+/// The query and the password aren't checked, since a secret may contain anything.
+fn reject_variables(text: &str, url: &Url) -> Result<()> {
+    // Use `text`, because `url` doesn't show whether the user or the parser encoded a brace.
+    let location = before_query(text);
+    let path = match location.split_once("://") {
+        // The `$HOME` in file://$HOME/locks was meant as part of the path.
+        Some((_, rest)) if url.scheme() != "file" => rest.split_once('/').unwrap_or_default().1,
+        _ => location,
+    };
+    // Braces after an encoded dollar sign are as literal as it is. But braces that are encoded
+    // after a plain one have only passed through some other URL parser.
+    let path = path.replace("%24{{", "_").replace("%24{", "_");
+    let path = path.replace("$%7B", "${").replace("%7D", "}");
+
+    let container = path.split('/').next().filter(|_| url.scheme() == "https");
+    let is_container = |it: &str| container == Some(it) && AZURE_CONTAINERS.contains(&it);
+    let variable = variables_in(&path, Written::InSettings).find(|it| !is_container(it));
+    let Some(sign) = variable.and_then(|variable| variable.bytes().next()) else { return Ok(()) };
+    Err(invalid_url(text, "its path has a variable that nothing expanded").with_hint(format!(
+        "write the value in its place; to keep this very path and its records, write each {} of \
+         the variable as %{sign:02X}",
+        char::from(sign)
+    )))
 }
 
 /// Rejects an option whose value has swallowed a secret option because of a missing `&` or line
@@ -489,14 +535,22 @@ fn unusable_directory(root: &std::path::Path, error: object_store::Error) -> Err
 /// the result, so processes share locks only if it matches.
 ///
 /// # Errors
-/// Fails if the prefix in `options` contains an empty segment, `.` or `..`, a control character, or
-/// a store option. Also fails if the combined prefix breaks a [rule](key::check_prefix).
+/// Fails if the prefix in `options` contains an empty segment, `.` or `..`, a control character, a
+/// store option or an unexpanded variable. Also fails if the combined prefix breaks a
+/// [rule](key::check_prefix).
 fn full_prefix(from_url: &Path, options: &OpenOptions) -> Result<Path> {
     let below = options.prefix.as_deref().unwrap_or_default();
     if redact::has_option(below) {
         let message = "the prefix has a store option in it, which may be a secret";
         return Err(Error::new(ErrorKind::InvalidUrl, message)
             .with_hint("remove the option from the prefix, and pass it separately"));
+    }
+    if let Some(variable) = variables_in(below, Written::InCode).next() {
+        let message = format!("the prefix has the variable {variable:?}, which nothing expanded");
+        return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(
+            "write the value in its place; to keep this very prefix and its records, append it to \
+             the store's URL instead, percent-encoded, or wrap your own client in a PrefixStore",
+        ));
     }
     let below = Path::parse(below).map_err(|error| {
         Error::new(ErrorKind::InvalidUrl, "the prefix is not a valid path").caused_by(error)

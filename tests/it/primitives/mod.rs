@@ -48,6 +48,7 @@ mod testing_page;
 mod testing_paused;
 mod time_limits;
 mod timeouts;
+mod unexpanded;
 mod waiters;
 mod waiting;
 mod work_page;
