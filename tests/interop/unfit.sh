@@ -87,8 +87,8 @@ request locks -X PUT
 "$leaselock" -q --store "$checked" run x -- true
 "$leaselock" --store "$checked" doctor --json >"$work/output"
 if grep "two holders" "$work/output"; then fail "MinIO with one drive gets a warning"; fi
-# Without its second line, the pass doesn't say that the drives were checked.
-request "$cache" | sed -n 1p >"$work/pass"
+# Without its third line, the pass doesn't say that every release was asked for its drives.
+request "$cache" | sed -n 1,2p >"$work/pass"
 stop_last_server
 echo "MinIO with one drive: accepted without a warning of two holders"
 
@@ -118,7 +118,7 @@ echo "MinIO with five drives: a saved pass is withdrawn, and operators can still
 start_minio "$port" "$work/old/{1...2}" "$work/new/{1...2}"
 request locks -X PUT
 refused "MinIO with a second pool" "$port"
-# Its drives alone get it refused, but a newer release must be caught by the races, which doctor runs anyway.
+# Its drives alone get it refused, but a fork must be caught by the races, which doctor runs anyway.
 [[ $(request locks/.leaselock/checked-1) == unfit* ]] || fail "the races found no fault with two pools"
 
 if (($# > 1)); then

@@ -21,9 +21,9 @@
 //! - Behind a proxy that replaces the `Server` header, all servers have the same origin.
 //! - Anyone who can write to `.leaselock/` can forge a pass.
 //!
-//! If the server could be MinIO, a pass admits holders only if a second line for its origin says
-//! `minio-checked`, because not every version's check looks for a faulty [MinIO](super::minio).
-//! Those versions read only an origin's first line, and drop both when they replace it.
+//! If the server could be MinIO, a pass admits holders only if further lines for its origin have
+//! the right [`marks`], because not every version's check refuses the same [MinIOs](super::minio).
+//! Every version ignores marks that it doesn't know, and drops them when it replaces the pass.
 //!
 //! Instead of a pass, a line can hold a [`Proof`] that the store is unfit. Every change to the
 //! cache is a compare-and-swap that first looks for a proof, so a check that passes by luck can't
@@ -33,7 +33,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use leaselock_check::Dialect;
+use leaselock_check::{Dialect, MINIO};
 use leaselock_io::backend::Backend;
 use leaselock_io::backend::version::{to_condition, version_of};
 use leaselock_io::runtime::clock::WallTime;
@@ -54,8 +54,6 @@ pub(super) const ALERT_TARGET: &str = "leaselock::store_check";
 
 /// The name of the cache object. Increment the number whenever the check becomes stricter.
 pub(super) const OBJECT_NAME: &str = "checked-1";
-/// Marks a pass whose check would have refused a faulty MinIO.
-const MINIO_CHECKED: &str = "minio-checked";
 /// How long a result stays fresh. Older results are refreshed, because a server can be replaced
 /// without any visible sign. The value trades the cost of checks against how long such a
 /// replacement goes unnoticed.
@@ -67,7 +65,7 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(90 * 24 * 3600);
 /// from a clock that was years ahead would stay fresh for years. One day tolerates hosts whose
 /// clocks are only off by a time zone.
 const MAX_AHEAD: Duration = Duration::from_secs(24 * 3600);
-/// Maximum number of lines for passes, each of which has one or two. The oldest are evicted first.
+/// Maximum number of lines for passes, each of which has up to three. The oldest are evicted first.
 /// Without a limit, changing endpoints would grow the object past `MAX_BYTES`. An evicted origin
 /// just runs the check again.
 const MAX_LINES: usize = 64;
@@ -165,7 +163,7 @@ pub(super) enum Entry {
         /// Whether the pass is old enough that the user should be warned.
         is_overdue: bool,
     },
-    /// A pass without [`MINIO_CHECKED`], for a server that could be MinIO. It only shows the
+    /// A pass without its [`marks`], for a server that could be MinIO. It only shows the
     /// store's quirks, which is enough for writes that add no holder.
     Incomplete(Dialect),
     Proof(Proof),
@@ -194,7 +192,8 @@ pub(super) async fn look_up(transport: &Transport, timeout: Duration) -> Option<
     let Ok(check) = result.parse::<CachedCheck>() else { return Some(Entry::Missing) };
     let may_be_minio =
         object.response.as_ref().is_some_and(|response| minio::may_have_sent(transport, response));
-    let is_marked = lines(text).any(|line| line.origin == origin && line.check == MINIO_CHECKED);
+    let has_mark = |mark| lines(text).any(|line| line.origin == origin && line.check == mark);
+    let is_marked = marks(&origin).all(has_mark);
     if may_be_minio && !is_marked {
         return Some(Entry::Incomplete(check.dialect));
     }
@@ -281,7 +280,7 @@ pub(super) async fn update(
             CacheUpdate::Insert { dialect, .. } => {
                 let mut results = vec![CachedCheck { passed_at: old.read_at, dialect }.to_string()];
                 if transport.unsigned().is_some() {
-                    results.push(MINIO_CHECKED.to_owned());
+                    results.extend(marks(origin).map(str::to_owned));
                 }
                 results
             }
@@ -435,6 +434,13 @@ pub(super) fn origin(transport: &Transport, object: &FetchedObject) -> String {
     let weak = if version_of(&object.meta).is_weak() { " weak" } else { "" };
 
     format!("{scheme}://{host}{folder} {:?}{weak}", response.server)
+}
+
+/// Returns the marks that show that a pass for `origin` comes from a check that would have refused
+/// a faulty MinIO: one for the MinIOs that recreate objects, and one for those that give their name.
+fn marks(origin: &str) -> impl Iterator<Item = &'static str> {
+    let is_named_minio = origin.contains(&format!(" {MINIO:?}"));
+    ["minio-checked"].into_iter().chain(is_named_minio.then_some("minio-drives-checked"))
 }
 
 /// Returns the cache's key, `.leaselock/checked-1` under the store's prefix. Each prefix has its

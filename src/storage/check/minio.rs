@@ -1,6 +1,6 @@
 //! Asks a server whether it's a MinIO with several drives (hazard H40).
 //!
-//! Older releases ignore a write's condition while too few drives have the object. No check can
+//! Every release ignores a write's condition while too few drives have the object. No check can
 //! provoke that, so we recognise the server instead: its health endpoint reports how many drives
 //! must accept a write. `leaselock_check` decides what follows from the answer.
 
@@ -14,8 +14,8 @@ use leaselock_io::transport::response::{ObservedResponse, SharedExchange};
 use leaselock_io::transport::{Transport, providers};
 use proto::types::error::{Error, ErrorKind};
 
-pub(super) const HINT: &str = "keep your locks on a MinIO with one drive or in another store, or \
-     update MinIO to a build with the fix for minio/minio#21603: see \
+pub(super) const HINT: &str = "keep your locks on a MinIO with one drive or in another store, \
+     because no release of MinIO has the fix for minio/minio#21603: see \
      docs/operate/stores.md#minio-with-several-drives";
 
 const HEALTH_PATH: &str = "/minio/health/cluster";

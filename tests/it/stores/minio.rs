@@ -15,6 +15,8 @@ use leaselock::{Break, ErrorKind, Store};
 
 const CACHE: &str = "/locks/.leaselock/checked-1";
 const HEALTH: &str = "/minio/health/cluster";
+/// The mark of a check that asked for the drives only if an update created a missing object.
+const PROBED: &str = "minio-checked";
 const HOUR: Duration = Duration::from_secs(3600);
 
 // Responses of the health endpoint: a status, and any headers.
@@ -49,7 +51,7 @@ async fn old_minio_with_several_drives_is_refused_until_repaired() {
 async fn only_a_pass_that_could_be_minios_is_rechecked() {
     for (name, may_be_minio) in [("MinIO", true), ("nginx", true), ("SeaweedFS 4.48", false)] {
         let server = Server::start(name, FIVE_DRIVES);
-        server.save_unmarked_pass();
+        server.save_pass(&[]);
 
         let expected = if may_be_minio { Err(ErrorKind::UnfitStore) } else { Ok(()) };
         assert_eq!(server.cycle().await, expected, "{name}");
@@ -61,12 +63,31 @@ async fn only_a_pass_that_could_be_minios_is_rechecked() {
 
 #[tokio::test]
 async fn pass_of_a_minio_with_one_drive_is_rechecked_once() {
-    let server = Server::start("MinIO", ONE_DRIVE);
-    server.save_unmarked_pass();
+    for marks in [&[][..], &[PROBED]] {
+        let server = Server::start("MinIO", ONE_DRIVE);
+        server.save_pass(marks);
 
-    for is_rechecked in [true, false] {
-        assert_eq!(server.cycle().await, Ok(()));
-        assert_eq!(server.take_requests_for("/check-") > 0, is_rechecked);
+        for is_rechecked in [true, false] {
+            assert_eq!(server.cycle().await, Ok(()));
+            assert_eq!(server.take_requests_for("/check-") > 0, is_rechecked);
+        }
+        // Without this mark, older versions would keep replacing our pass, and we theirs.
+        let cache = String::from_utf8(server.state().objects[CACHE].body.clone()).expect("is text");
+        assert!(cache.contains(&format!("\n{PROBED}\t")), "{cache}");
+    }
+}
+
+#[tokio::test]
+async fn pass_that_only_probed_is_withdrawn_from_a_server_named_minio() {
+    for (name, expected) in [("MinIO", Err(ErrorKind::UnfitStore)), ("Silo", Ok(()))] {
+        let server = Server::start(name, FIVE_DRIVES);
+        server.state().is_old = false;
+        server.save_pass(&[PROBED]);
+
+        assert_eq!(server.cycle().await, expected, "{name}");
+
+        assert_eq!(server.take_requests_for("/check-") > 0, expected.is_err(), "{name}");
+        assert_eq!(server.state().objects[CACHE].body.is_empty(), expected.is_err(), "{name}");
     }
 }
 
@@ -96,7 +117,7 @@ async fn only_a_server_that_may_be_faulty_gets_the_warning() {
         ("nginx", ONE_DRIVE, true, false),
         ("nginx", HIDDEN, true, true),
         ("MinIO", ONE_DRIVE, false, false),
-        ("MinIO", FIVE_DRIVES, false, true),
+        ("Silo", FIVE_DRIVES, false, false),
     ] {
         let server = Server::start(name, health);
         server.state().is_old = is_old;
@@ -112,13 +133,23 @@ async fn only_a_server_that_may_be_faulty_gets_the_warning() {
 }
 
 #[tokio::test]
-async fn newer_minio_is_not_asked_about_its_drives_before_a_lock() {
-    let server = Server::start("MinIO", FIVE_DRIVES);
-    server.state().is_old = false;
+async fn newer_server_with_several_drives_is_refused_only_if_it_is_named_minio() {
+    for (name, health, expected) in [
+        ("MinIO", FIVE_DRIVES, Err(ErrorKind::UnfitStore)),
+        ("MinIO", DEGRADED, Err(ErrorKind::UnfitStore)),
+        ("MinIO", ONE_DRIVE, Ok(())),
+        ("MinIO AIStor", FIVE_DRIVES, Ok(())),
+        ("Silo", FIVE_DRIVES, Ok(())),
+        ("nginx", FIVE_DRIVES, Ok(())),
+    ] {
+        let server = Server::start(name, health);
+        server.state().is_old = false;
 
-    assert_eq!(server.cycle().await, Ok(()));
+        assert_eq!(server.cycle().await, expected, "{name}, {health:?}");
 
-    assert_eq!(server.take_requests_for(HEALTH), 0);
+        assert_eq!(server.take_requests_for(HEALTH) > 0, name == "MinIO", "{name}");
+        assert_eq!(server.diagnose().await.is_fit(), expected.is_ok(), "{name}, {health:?}");
+    }
 }
 
 #[tokio::test]
@@ -210,11 +241,14 @@ impl Server {
         self.process().await.diagnose().await.expect("is open")
     }
 
-    /// Saves a fresh pass, without the line that says that its check looked for a faulty MinIO.
-    fn save_unmarked_pass(&self) {
+    /// Saves a fresh pass, with the `marks` that say how its check looked for a faulty MinIO.
+    fn save_pass(&self, marks: &[&str]) {
         let seconds = SystemClock.now().wall.micros() / 1_000_000;
         let origin = format!("http://{}/locks/. {:?}", self.address, self.name);
-        let body = format!("{seconds} false false true\t{origin}\n").into_bytes();
+        let mut body = format!("{seconds} false false true\t{origin}\n").into_bytes();
+        for mark in marks {
+            body.extend(format!("{mark}\t{origin}\n").bytes());
+        }
         self.state().objects.insert(CACHE.into(), Stored { e_tag: "\"0\"".into(), body });
     }
 
