@@ -61,6 +61,34 @@ shares() {
     read_a_record_that_returns
     look_for_names_that_were_missing "$work"/mount-{c,d}/locks
     mount_point_of_a_share
+    bucket_as_gke_mounts_it "$port"
+}
+
+# GKE's mounts have the bare type `fuse`, and the bucket's name as their source.
+bucket_as_gke_mounts_it() { # the port of sshd
+    local source mount
+    mkdir -p "$work"/bucket/{new,used,emptied/.leaselock}
+    expect 0 "$work/bucket/used" run --once pay -- true
+    for source in shop-lake nas:/srv; do
+        mount=$(mktemp -d "$work/mount-XXXX")
+        # sshfs would add its name to the type, so we mount for it, as GKE does for gcsfuse.
+        exec 9<>/dev/fuse
+        mount -i -t fuse -o fd=9,rootmode=40000,user_id=0,group_id=0 "$source" "$mount"
+        sshfs -f -p "$1" -o "IdentityFile=$work/user,BatchMode=yes,StrictHostKeyChecking=no" \
+            -o UserKnownHostsFile=/dev/null "root@127.0.0.1:$work/bucket" /dev/fd/9 &
+        exec 9>&-
+
+        if [[ $source == shop-lake ]]; then
+            expect 78 "$mount/new" init
+            expect 78 "$mount/new" run x -- true
+            expect 78 "$mount/missing?create=true" run x -- true
+            expect 0 "$mount/used" run --once pay -- false
+            expect 0 "$mount/emptied" run x -- true
+        else
+            expect 0 "$mount/new" run x -- true
+        fi
+    done
+    echo "a bare FUSE mount that is named like a bucket gets no new store"
 }
 
 # Runs leaselock on a directory, and checks its exit code. Leaves its stderr in $work/said.
@@ -102,7 +130,8 @@ unmounted_share() {
     ln -s "my share" "$work/listed link"
     expect 0 "$work/old" run --once pay -- true
     printf '%s\r\n' "# nas:/a $work/local nfs" "nas:/b $work/old nfs4 defaults 0 0" "tmpfs $work/volume tmpfs" \
-        "//nas/c	$work/listed\\040link/	cifs	noauto" "nas:/d $work/missing nfs" >"$work/fstab"
+        "//nas/c	$work/listed\\040link/	cifs	noauto" "nas:/d $work/missing nfs" "fs-0123:/ $work/files s3files" \
+        "lake $work/lake gcsfuse" >"$work/fstab"
     mount --bind "$work/fstab" /etc/fstab
 
     expect 78 "$url" run --once pay -- true
@@ -110,7 +139,9 @@ unmounted_share() {
     grep -qF "file://$url/locks" "$work/said" || fail "the refusal names no directory inside the unmounted share"
     expect 78 "$url/team/locks" init
     expect 78 "$url/locks?create=true" run --once pay -- true
-    expect 78 "$work/missing/locks" init
+    for point in missing files lake; do
+        expect 78 "$work/$point/locks" init
+    done
     [[ -z $(ls -A "$share") && ! -e $work/missing ]] || fail "a directory was created under an unmounted share"
     mkdir "$share/locks"
     expect 78 "$url/locks" run --once pay -- true

@@ -37,6 +37,13 @@ const MAX_PUT_ATTEMPTS: u32 = 5;
 /// Larger ones are read on demand, so that the caller can reject a huge object based on its size.
 const MAX_EAGER_BYTES: u64 = 1 << 20;
 
+/// An extension for [`GetOptions`]. If the read finds a plain file instead of an object, it fails
+/// with [`DirectoryError::Obstacle`] rather than [`Error::NotFound`].
+///
+/// This costs one more lookup when there is no object.
+#[derive(Clone, Copy, Debug)]
+pub struct ReportPlainFile;
+
 #[derive(Debug)]
 pub(crate) struct Directory {
     pub(crate) threads: Threads,
@@ -104,6 +111,19 @@ impl Directory {
         location: &Path,
         options: &GetOptions,
     ) -> Result<GetResult> {
+        let result = self.get_object(location, options);
+        if let Err(Error::NotFound { .. }) = result
+            && options.extensions.get::<ReportPlainFile>().is_some()
+        {
+            let file = self.root.0.join(location.as_ref());
+            if self.file_system.look_up(&file).ok().flatten().is_some_and(|meta| !meta.is_dir()) {
+                return Err(DirectoryError::Obstacle(file).into());
+            }
+        }
+        result
+    }
+
+    fn get_object(self: &Arc<Self>, location: &Path, options: &GetOptions) -> Result<GetResult> {
         let object = self.object(location, false)?;
         let failed = |error| file_error(&object.path, error);
         let Some((tag, version)) = current_version(&object, location)? else {

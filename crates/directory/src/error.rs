@@ -21,6 +21,10 @@ pub enum DirectoryError {
     /// it.
     #[error("{0:?} is a bucket mounted by {1}, where several concurrent writers can win")]
     MountedBucket(PathBuf, &'static str),
+    /// The directory of a new store is on a FUSE mount that names no program, and whose source, the
+    /// second field, looks like a bucket's name.
+    #[error("{0:?} seems to be the mounted bucket {1:?}, where several concurrent writers can win")]
+    ProbablyBucket(PathBuf, String),
     /// The directory of a new store is the mount point of a network share.
     #[error(
         "{0:?} is the mount point of a network share, so a host that failed to mount the share \
@@ -60,14 +64,16 @@ impl From<DirectoryError> for Error {
     fn from(error: DirectoryError) -> Self {
         use DirectoryError::{
             Absent, Damaged, IllegalKey, MountPoint, MountedBucket, Obstacle, OtherCase,
-            OutsideRoot, ShareMountPoint, ShareNotMounted,
+            OutsideRoot, ProbablyBucket, ShareMountPoint, ShareNotMounted,
         };
         let source = error.clone().into();
         match error {
             Absent(path) | ShareNotMounted { root: path, .. } => {
                 Self::NotFound { path: path.display().to_string(), source }
             }
-            MountedBucket(..) | ShareMountPoint(_) => Self::NotSupported { source },
+            MountedBucket(..) | ProbablyBucket(..) | ShareMountPoint(_) => {
+                Self::NotSupported { source }
+            }
             IllegalKey(..) | OtherCase(..) => Self::Generic { store: STORE, source },
             OutsideRoot(path) | MountPoint(path) | Obstacle(path) | Damaged(path, _) => {
                 Self::PermissionDenied { path: path.display().to_string(), source }

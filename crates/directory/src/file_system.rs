@@ -10,7 +10,7 @@ use crate::error::{DirectoryError, found};
 
 /// Programs that mount a bucket as a directory. In `/proc/self/mountinfo`, the program's name
 /// appears either in the file system type, after `fuse.`, or as the mount source.
-const BUCKETS: &[&str] =
+pub(crate) const BUCKETS: &[&str] =
     &["s3fs", "rclone", "gcsfuse", "goofys", "geesefs", "blobfuse", "blobfuse2", "mountpoint-s3"];
 
 #[derive(Debug)]

@@ -4,6 +4,8 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
+use crate::file_system::BUCKETS;
+
 /// The types of network and cluster file systems, without any `fuse.` prefix.
 ///
 /// Unknown types aren't shares. Nor are 9p and virtiofs, through which a virtual machine or Docker
@@ -29,6 +31,7 @@ const SHARES: &[&str] = &[
     "ocfs2",
     "panfs",
     "pvfs2",
+    "s3files",
     "seaweedfs",
     "smb3",
     "smbfs",
@@ -41,13 +44,26 @@ const SHARES: &[&str] = &[
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Mount {
     pub(crate) point: PathBuf,
-    /// Whether the file system is a known kind of network share.
+    /// Whether the file system is a known kind of network share or mounted bucket.
     pub(crate) is_share: bool,
 }
 
 /// Returns the mounts in `table`, in order. Skips comments, swap space and incomplete lines.
 pub(crate) fn parse(table: &[u8]) -> Vec<Mount> {
     table.split(|&byte| byte == b'\n').filter_map(parse_line).collect()
+}
+
+/// Returns whether the `source` of a mount of the bare type `fuse` is probably a bucket.
+///
+/// GKE mounts a bucket under its name, or all buckets under `_`. These are Google's rules for a
+/// name, which include Amazon's and Azure's.
+pub(crate) fn looks_like_bucket(source: &str) -> bool {
+    let is_punctuation = |letter: char| "-_.".contains(letter);
+    let is_allowed = |letter| matches!(letter, 'a'..='z' | '0'..='9') || is_punctuation(letter);
+    let is_name = source.len() >= 3
+        && source.chars().all(is_allowed)
+        && source.trim_matches(is_punctuation) == source;
+    source == "_" || is_name && source != "fuse" && !SHARES.contains(&source)
 }
 
 fn parse_line(line: &[u8]) -> Option<Mount> {
@@ -64,10 +80,14 @@ fn parse_line(line: &[u8]) -> Option<Mount> {
 fn is_share(kind: &str, source: &str) -> bool {
     let name = match kind {
         // In the older notation for FUSE, the source names the program, as in `sshfs#host:/srv`.
-        "fuse" => source.split_once('#').map_or(source, |(program, _)| program),
+        "fuse" | "fuse3" => match source.split_once('#') {
+            Some((program, _)) => program.rsplit('/').next().unwrap_or(program),
+            None => source,
+        },
         _ => kind.strip_prefix("fuse.").unwrap_or(kind),
     };
-    SHARES.contains(&name)
+    // Mountpoint has another name in `/etc/fstab` than once it's mounted.
+    SHARES.contains(&name) || BUCKETS.contains(&name) || name == "mount-s3"
 }
 
 /// Decodes octal escapes, such as `\040` for a space.
@@ -112,6 +132,13 @@ mod tests {
             "sshfs#ana@nas:/srv /mnt/a fuse defaults 0 0",
             "mfsmount /mnt/a fuse defaults 0 0",
             "fs-0123:/ /mnt/a efs _netdev,tls 0 0",
+            "fs-0123:/ /mnt/a s3files _netdev 0 0",
+            "lake /mnt/a gcsfuse rw,_netdev 0 0",
+            "s3://lake/ /mnt/a mount-s3 _netdev,nosuid,nodev,rw 0 0",
+            "lake /mnt/a fuse.s3fs _netdev 0 0",
+            "remote:lake /mnt/a rclone rw 0 0",
+            "/usr/local/bin/goofys#lake /mnt/a fuse _netdev 0 0",
+            "blobfuse2 /mnt/a fuse3 defaults,_netdev 0 0",
         ] {
             assert_eq!(shares(line.as_bytes()), [Path::new("/mnt/a")], "{line}");
         }
@@ -133,6 +160,18 @@ mod tests {
             "bindfs#/srv /mnt/a fuse defaults",
         ] {
             assert!(shares(line.as_bytes()).is_empty(), "{line}");
+        }
+    }
+
+    #[test]
+    fn only_a_name_that_a_bucket_could_have_looks_like_one() {
+        for source in ["lake", "shop-prod_2", "assets.example.com", "007", "_"] {
+            assert!(looks_like_bucket(source), "{source}");
+        }
+        let programs = ["fuse", "ceph-fuse", "mfsmount"];
+        let others = ["/dev/fuse", "nas:/srv", "JuiceFS:vol", "mfs#nas", "Lake", "-lake", "ab", ""];
+        for source in programs.into_iter().chain(others) {
+            assert!(!looks_like_bucket(source), "{source}");
         }
     }
 

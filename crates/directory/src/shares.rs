@@ -1,4 +1,5 @@
-//! Keeps a new store away from the places where an unmounted network share would go unnoticed.
+//! Keeps a new store away from the places where an unmounted network share would go unnoticed,
+//! and off a mount that is probably a bucket.
 //!
 //! A share's mount point exists even when nothing is mounted on it. A host that failed to mount the
 //! share would keep a store of its own there, on its local disk. A directory *inside* the share is
@@ -14,7 +15,8 @@ use std::path::{Path, PathBuf};
 use object_store::Result;
 
 use crate::error::{DirectoryError, file_error};
-use crate::mount_table::{self, Mount};
+use crate::file_system::FileSystem;
+use crate::mount_table::{self, Mount, looks_like_bucket};
 use crate::object::is_object;
 
 /// The folder in which leaselock keeps its own objects. It remains when they are deleted.
@@ -24,16 +26,20 @@ const OWN_FOLDER: &str = ".leaselock";
 const MAX_READS_PER_FOLDER: u32 = 20;
 
 /// Fails if `root`, an existing canonical path, must not become a new store.
-pub(crate) fn check_existing(root: &Path, is_local: bool) -> Result<()> {
+pub(crate) fn check_existing(root: &Path, file_system: &FileSystem) -> Result<()> {
     if root.join(OWN_FOLDER).exists() {
         return Ok(());
     }
     let Some(mounted) = read_table("/proc/self/mounts") else { return Ok(()) };
+    let is_in_use = || has_objects(root).map_err(|error| file_error(root, error));
 
-    if !is_local
-        && is_mount_point_of_share(root, &mounted)
-        && !has_objects(root).map_err(|error| file_error(root, error))?
+    if let Some(source) = file_system.mount.strip_prefix("fuse ")
+        && looks_like_bucket(source)
+        && !is_in_use()?
     {
+        return Err(DirectoryError::ProbablyBucket(root.to_owned(), source.to_owned()).into());
+    }
+    if !file_system.is_local && is_mount_point_of_share(root, &mounted) && !is_in_use()? {
         return Err(DirectoryError::ShareMountPoint(root.to_owned()).into());
     }
     if fs::read_dir(root).is_ok_and(|mut entries| entries.next().is_none()) {

@@ -132,6 +132,11 @@ fn explain_directory_error(error: &DirectoryError) -> Error {
         DirectoryError::MountedBucket(..) => {
             explained(UnfitStore, "use the bucket directly, by its s3://, gs:// or az:// URL")
         }
+        DirectoryError::ProbablyBucket(..) => explained(
+            UnfitStore,
+            "use the bucket directly, by its s3://, gs:// or az:// URL. If this is no bucket, \
+             create a directory named .leaselock in it",
+        ),
         DirectoryError::MountPoint(_) => {
             explained(OutsideRoot, "keep the whole store on one mount, in a directory inside it")
         }
