@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { FencedError, open, Quorum } from "leaselock";
 import { directory, emulator, fakeStore, withCode } from "./support.mjs";
@@ -30,6 +31,16 @@ test("a directory refuses the writes of a former holder", (t) => refusesFormerHo
 test("so does a bucket", async (t) => {
   const store = emulator(t, "MINIO", { check: false });
   if (store) await refusesFormerHolder(store);
+});
+
+test("a plain file in a directory doesn't read as missing", async (t) => {
+  const url = directory(t);
+  const objects = open(url).objects();
+  assert.equal(await objects.read("watermark.json"), null);
+
+  writeFileSync(new URL(`${url}/watermark.json`), "[1]");
+
+  await assert.rejects(objects.read("watermark.json"), withCode("UnreadableRecord"));
 });
 
 test("on S3, content other than JSON needs allowPadding", async (t) => {

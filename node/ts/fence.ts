@@ -100,7 +100,7 @@ export class Objects {
  * Padding turns empty content into a line of whitespace, which many JSON Lines readers reject. YAML parsers may reject
  * its tabs.
  *
- * In a directory store, a fence can't claim a plain file.
+ * In a directory store, reading or claiming a plain file fails.
  */
 export class Fence {
   /** The fencing token that this fence marks objects with. */

@@ -168,7 +168,7 @@ class Fence:
     Padding turns empty content into a line of whitespace, which many JSON Lines
     readers reject. YAML parsers may reject its tabs.
 
-    In a directory store, a fence can't claim a plain file.
+    In a directory store, reading or claiming a plain file fails.
     """
 
     __slots__ = ("__weakref__", "_handle")

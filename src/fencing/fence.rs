@@ -154,18 +154,19 @@ impl Fence {
                 };
 
             let attributes = next_attributes(current.as_ref(), &self.attributes);
-            let (version, content) = match current {
-                Some(object) => (Some(object.version), object.content),
-                None => (None, Bytes::new()),
+            let (version, content, kms_key) = match current {
+                Some(object) => (Some(object.version), object.content, object.kms_key),
+                None => (None, Bytes::new(), None),
             };
-            let new = NewObject { content, attributes, fence_metadata: metadata };
+            let new = NewObject { content, attributes, fence_metadata: metadata, kms_key };
             match requests.compare_and_swap(version.as_ref(), new.clone()).await? {
                 WriteOutcome::Applied(version) => {
-                    let NewObject { content, attributes, fence_metadata } = new;
+                    let NewObject { content, attributes, fence_metadata, kms_key } = new;
                     let stored = FencedObject {
                         content,
                         attributes,
                         fence_metadata: Some(fence_metadata),
+                        kms_key,
                         version,
                     };
                     return Ok(self.claimed(path, stored));
@@ -365,6 +366,7 @@ impl Claimed {
                 content: content.clone(),
                 attributes: self.stored.attributes.clone(),
                 fence_metadata: metadata.clone(),
+                kms_key: self.stored.kms_key.clone(),
             };
 
             // Record the write as ambiguous before sending it, in case this future is dropped.

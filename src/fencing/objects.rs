@@ -63,8 +63,9 @@ const NO_TOKEN: FencingToken = FencingToken::ZERO;
 ///
 /// Your attributes and metadata are preserved. The exceptions are the modification times and
 /// checksums stored by sync tools, such as rclone's `mtime` and `md5chksum`, because they describe
-/// the old bytes. Tags, ACLs, the storage class and encryption are reset to the bucket's settings
-/// or the store's options.
+/// the old bytes. On a store opened by its URL, the object also keeps its KMS key or Azure
+/// encryption scope, unless a store option names a key. Tags, ACLs, the storage class and any other
+/// encryption are reset to the bucket's settings or the store's options.
 ///
 /// **On S3 and unknown stores**, [`claim`](crate::fencing::Fence::claim),
 /// [`put`](crate::fencing::Claimed::put), [`put_fenced`](crate::fencing::Fence::put_fenced) and
@@ -84,7 +85,7 @@ const NO_TOKEN: FencingToken = FencingToken::ZERO;
 /// tabs.
 ///
 /// **In a directory store**, each object is a subdirectory whose name ends in `#`, so only this
-/// library can read it. A fence can't claim a plain file.
+/// library can read it. Reading or claiming a plain file fails.
 #[derive(Clone)]
 pub struct Objects {
     access: ObjectAccess,
@@ -159,7 +160,8 @@ impl Objects {
     /// # Errors
     /// - [`InvalidName`](ErrorKind::InvalidName): the [path](Self#paths) is invalid.
     /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the object's fencing metadata is
-    ///   corrupt, or a cloud returns metadata that isn't ASCII.
+    ///   corrupt, a cloud returns metadata that isn't ASCII, or the path is a plain file in a
+    ///   directory store.
     /// - The store didn't respond.
     ///
     /// # Cancel safety
@@ -324,6 +326,7 @@ impl Objects {
                 content: content.clone(),
                 attributes: next_attributes(current.as_ref(), attributes),
                 fence_metadata: next(metadata, token, requests.new_write_id()),
+                kms_key: current.as_ref().and_then(|object| object.kms_key.clone()),
             };
 
             match requests.write(current.as_ref(), new).await? {
@@ -346,7 +349,8 @@ impl Objects {
             // would corrupt most data file formats.
             let requests = self.begin_write(&path).await?.without_padding();
             let fence_metadata = next(None, token, requests.new_write_id());
-            match requests.write(None, NewObject { content, attributes, fence_metadata }).await? {
+            let new = NewObject { content, attributes, fence_metadata, kms_key: None };
+            match requests.write(None, new).await? {
                 WriteResult::Written(_) => Ok(()),
                 WriteResult::Refused(_) => {
                     Err(Error::new(ErrorKind::AlreadyExists, format!("{path} already exists")))

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use leaselock_io::backend::version::version_of;
 use leaselock_io::backend::{Backend, Delivery};
 use leaselock_io::transport::error::OnAbsence;
+use leaselock_io::transport::response::KmsKey;
 use leaselock_io::transport::transfers::Transfers;
 use leaselock_io::transport::{FetchedObject, Transport};
 use object_store::path::Path;
@@ -40,6 +41,7 @@ pub(crate) struct FencedObject {
     pub(crate) attributes: Attributes,
     /// `None` if the object was written by another tool.
     pub(crate) fence_metadata: Option<FenceMetadata>,
+    pub(crate) kms_key: Option<KmsKey>,
     pub(crate) version: Version,
 }
 
@@ -74,7 +76,9 @@ impl FencedObject {
             Some(padding) if padding.end == body.len() => body.slice(..padding.start),
             Some(padding) => [&body[..padding.start], &body[padding.end..]].concat().into(),
         };
-        Ok(Self { content, attributes, fence_metadata: fence, version: version_of(&fetched.meta) })
+        let kms_key = fetched.response.and_then(|response| response.kms_key);
+        let version = version_of(&fetched.meta);
+        Ok(Self { content, attributes, fence_metadata: fence, kms_key, version })
     }
 
     /// Returns the id of the write that created this version, which lets a writer recognise its own
@@ -107,6 +111,8 @@ pub(crate) struct NewObject {
     pub(crate) attributes: Attributes,
     /// Its latest write id identifies this write.
     pub(crate) fence_metadata: FenceMetadata,
+    /// The key of the version that this replaces.
+    pub(crate) kms_key: Option<KmsKey>,
 }
 
 /// Details of a conflict: the object didn't have the version that our write expected.
@@ -195,6 +201,7 @@ impl ObjectWrite<'_> {
             expected: self.expected,
             body,
             attributes,
+            kms_key: self.new.kms_key.as_ref(),
             transfers: Some(transfers),
         };
 

@@ -159,6 +159,7 @@ mod tests {
             expected: None,
             body,
             attributes,
+            kms_key: None,
             transfers: None,
         })
     }

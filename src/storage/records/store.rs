@@ -278,6 +278,7 @@ impl RecordStore {
             expected,
             body,
             attributes: uncached("application/json"),
+            kms_key: None,
             transfers: None,
         };
         self.send_hedged(&write, record.nonce, policy).await
@@ -484,6 +485,7 @@ impl RecordStore {
             expected: Some(version),
             body,
             attributes,
+            kms_key: None,
             transfers: None,
         };
 

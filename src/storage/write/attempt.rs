@@ -6,9 +6,10 @@ use bytes::Bytes;
 use leaselock_io::backend::version::to_condition;
 use leaselock_io::transport::Transport;
 use leaselock_io::transport::error::{OnAbsence, RequestError};
+use leaselock_io::transport::response::KmsKey;
 use leaselock_io::transport::transfers::Transfers;
-use object_store::Attributes;
 use object_store::path::Path;
+use object_store::{Attributes, PutOptions};
 use proto::storage::{RetryPolicy, Version};
 
 use crate::storage::check::verifier::Verifier;
@@ -23,6 +24,7 @@ pub(in crate::storage) struct ConditionalWrite<'a> {
     pub(in crate::storage) expected: Option<&'a Version>,
     pub(in crate::storage) body: Bytes,
     pub(in crate::storage) attributes: Attributes,
+    pub(in crate::storage) kms_key: Option<&'a KmsKey>,
     /// Extends timeouts for large objects. `None` for records, where the lease limits the time
     /// regardless of size.
     pub(in crate::storage) transfers: Option<&'a Transfers>,
@@ -65,9 +67,12 @@ impl ConditionalWrite<'_> {
 
         // `If-Match` with the ETag in this store's format, or `If-None-Match: *` for a create.
         let mode = verifier.dialect().condition(self.expected.map(to_condition));
-        let attributes = self.attributes.clone();
+        let mut options = PutOptions { attributes: self.attributes.clone(), ..mode.into() };
+        if let Some(kms_key) = self.kms_key {
+            options.extensions.insert(kms_key.clone());
+        }
         let result = transport
-            .put_with(self.key, self.body.clone(), mode, attributes, policy.request, self.transfers)
+            .put_with(self.key, self.body.clone(), options, policy.request, self.transfers)
             .await;
 
         if let Ok(version) = &result {

@@ -60,6 +60,7 @@ macro_rules! build_store {
         use $crate::cloud::credentials::reauthenticate::Reauthenticating;
         use $crate::cloud::credentials::{ProviderSource, Source};
         use $crate::cloud::http::connector::StoreConnector;
+        use $crate::cloud::http::kms::Cloud;
 
         let own = $options.credentials.clone();
         let help = if own.is_some() { OWN_CREDENTIAL_HELP } else { $help };
@@ -81,8 +82,10 @@ macro_rules! build_store {
             let clients = $connector.clients().clone();
             let cached = CachedCredentials::new(source, $connector, help, $options.clock.clone());
             let cached = Arc::new(cached);
+            let cloud = Arc::new(Cloud { builder: $builder.clone(), credentials: cached.clone() });
+            let clock = $options.clock.clone();
             let store_connector =
-                StoreConnector::new($options.clock.clone(), $options.max_in_flight(), clients);
+                StoreConnector::new(clock, $options.max_in_flight(), clients, cloud);
             let store = $builder
                 .with_http_connector(store_connector.clone())
                 .with_credentials(cached.clone())

@@ -305,7 +305,7 @@ impl Transport {
         attributes: Attributes,
         timeout: Duration,
     ) -> Result<Version, RequestError> {
-        self.put_with(key, body, mode, attributes, timeout, None).await
+        self.put_with(key, body, PutOptions { attributes, ..mode.into() }, timeout, None).await
     }
 
     /// Like [`put`](Self::put), but a large body gets extra time if `transfers` is given.
@@ -313,18 +313,19 @@ impl Transport {
         &self,
         key: &Path,
         body: Bytes,
-        mode: PutMode,
-        attributes: Attributes,
+        mut options: PutOptions,
         timeout: Duration,
         transfers: Option<&Transfers>,
     ) -> Result<Version, RequestError> {
-        let kind = if mode == PutMode::Create { RequestKind::Create } else { RequestKind::Update };
-        let options = PutOptions { attributes: attributes.clone(), ..mode.into() };
+        let is_create = options.mode == PutMode::Create;
+        let kind = if is_create { RequestKind::Create } else { RequestKind::Update };
+        let attributes = options.attributes.clone();
         let request = |extensions| {
             if let Some(transfers) = transfers {
                 transfers.on_write_begun();
             }
-            self.objects.put_opts(key, body.clone().into(), PutOptions { extensions, ..options })
+            options.extensions.extend(extensions);
+            self.objects.put_opts(key, body.clone().into(), options)
         };
 
         // Each branch releases its slot when it ends, because the read-back below needs a slot too.
@@ -472,6 +473,9 @@ impl Transport {
         let request = |mut extensions: Extensions| async move {
             if transfers.is_some() {
                 extensions.insert(StreamLargeBody);
+                // Only the user's objects have transfers. Nobody puts a record there by hand.
+                #[cfg(unix)]
+                extensions.insert(leaselock_directory::ReportPlainFile);
             }
             let options = GetOptions { extensions, ..options.clone() };
             let mut found = self.objects.get_opts(key, options).await?;

@@ -13,7 +13,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use http::HeaderName;
+use http::{HeaderMap, HeaderName};
 use proto::storage::StoreTimeBounds;
 
 use crate::runtime::mutex::Mutex;
@@ -84,6 +84,12 @@ impl UsualShape {
     }
 }
 
+/// The headers with which a read names the object's KMS key. If it's among a write's extensions,
+/// the new version gets the same key.
+#[derive(Clone, Debug)]
+#[cfg_attr(not(feature = "__http"), allow(dead_code, reason = "only clouds have keys"))]
+pub struct KmsKey(pub(crate) Arc<HeaderMap>);
+
 /// What the connector observed about one HTTP response.
 #[derive(Debug, Default)]
 pub struct ObservedResponse {
@@ -106,6 +112,8 @@ pub struct ObservedResponse {
     pub is_from_cache: bool,
     /// Whether the headers say that the object was replicated from another bucket.
     pub is_replica: bool,
+    /// The key that the object is encrypted with, if it's in a key management service.
+    pub kms_key: Option<KmsKey>,
     /// The `Server` header, which may be empty.
     pub server: String,
     /// The URI of the request.

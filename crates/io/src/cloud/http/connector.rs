@@ -31,6 +31,7 @@ use proto::types::error::{Error, ErrorKind, with_causes};
 
 use crate::cloud::http::clients::HttpClients;
 use crate::cloud::http::compression::{self, is_object_read};
+use crate::cloud::http::kms::{self, AddKey};
 use crate::cloud::http::pool::{Connections, was_closed};
 use crate::cloud::http::{body, quoted_secrets};
 use crate::runtime::clock::{BootTime, Clock, WallTime};
@@ -41,7 +42,7 @@ use crate::transport::error_parsing::ABSENCE_CODES;
 use crate::transport::hedge::HedgedAttempt;
 use crate::transport::hints::{self, ExplainedFailure, NoConnection};
 use crate::transport::response::{
-    Exchange, ObservedResponse, ResponseShape, SharedExchange, UsualShape,
+    Exchange, KmsKey, ObservedResponse, ResponseShape, SharedExchange, UsualShape,
 };
 
 /// A request is only resent within this time of its start. A connection that breaks later wasn't
@@ -63,6 +64,7 @@ pub(in crate::cloud) struct StoreConnector {
     clock: Arc<dyn Clock>,
     max_in_flight: usize,
     clients: HttpClients,
+    cloud: Arc<dyn AddKey>,
     last_client: Arc<Mutex<Option<HttpClient>>>,
 }
 
@@ -71,8 +73,9 @@ impl StoreConnector {
         clock: Arc<dyn Clock>,
         max_in_flight: usize,
         clients: HttpClients,
+        cloud: Arc<dyn AddKey>,
     ) -> Self {
-        Self { clock, max_in_flight, clients, last_client: Arc::default() }
+        Self { clock, max_in_flight, clients, cloud, last_client: Arc::default() }
     }
 
     /// Returns the client most recently created by this connector or a clone. After a build, that's
@@ -95,6 +98,7 @@ impl HttpConnector for StoreConnector {
                 Arc::clone(&self.clock),
             )?,
             clock: Arc::clone(&self.clock),
+            cloud: Arc::clone(&self.cloud),
             dates: DateMonitor::default(),
             has_responded: AtomicBool::new(false),
             is_known_object_store: AtomicBool::new(false),
@@ -114,6 +118,7 @@ impl HttpConnector for StoreConnector {
 struct ObservingClient {
     connections: Connections,
     clock: Arc<dyn Clock>,
+    cloud: Arc<dyn AddKey>,
     /// Stops reporting the store's time once its `Date` headers have contradicted each other.
     dates: DateMonitor,
     /// Whether we've had any response other than a redirect, which proves that the address is
@@ -136,6 +141,10 @@ impl HttpService for ObservingClient {
             return Err(HttpError::new(HttpErrorKind::Unknown, ExplainedFailure(unusable_proxy)));
         }
 
+        if let Some(KmsKey(key)) = request.extensions_mut().remove() {
+            let added = self.cloud.add_key(&mut request, &key).await;
+            added.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+        }
         // It's safe to add this after signing: the clouds only require their own headers to be
         // signed.
         if HedgedAttempt::current().is_some_and(|attempt| attempt.is_copy()) {
@@ -351,6 +360,7 @@ impl ObservingClient {
             is_html_page: is_html_page(response),
             is_from_cache: is_from_cache(headers),
             is_replica: is_replica(headers),
+            kms_key: kms::key_in(headers),
             server: text(SERVER).unwrap_or_default().to_owned(),
             uri: request.uri().clone(),
             requires_valid_certificate: self.requires_valid_certificate,

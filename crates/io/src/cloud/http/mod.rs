@@ -9,6 +9,7 @@
 //!   [`certificates`], which come from [`ca_files`].
 //! - [`body`] reads a small response, up to a limit.
 //! - [`compression`] gets the stored bytes of a compressed object.
+//! - [`kms`] lets a write keep its object's encryption key.
 //! - [`quoted_secrets`] redacts a request's secrets from an error response that quotes them.
 
 pub(super) mod body;
@@ -17,6 +18,7 @@ pub mod certificates;
 pub(super) mod clients;
 mod compression;
 pub mod connector;
+pub(super) mod kms;
 mod late_connections;
 pub(super) mod options;
 pub mod pool;
