@@ -36,7 +36,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace(
             "crates/check/src/steps.rs",
-            "match (missing.verdict, «self.write_quorum().await»)",
+            "match «self.write_quorum().await» {",
             "Ok(None)",
         )],
     },
