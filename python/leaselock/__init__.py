@@ -153,18 +153,23 @@ def open(  # noqa: A001 (leaselock.open)
 def log_level(level: int) -> None:
     """Set the minimum level of messages sent to the `leaselock` logger.
 
-    Messages below `level` are dropped. Defaults to `logging.WARNING`.
+    Messages below `level` are dropped. Defaults to `logging.WARNING`, in which
+    case a lower level that is set on that logger itself applies instead. A
+    level that the logger only inherits, as from `basicConfig`, doesn't.
 
     At `logging.INFO`, each lock that you acquire afterwards logs its events.
     Their records have the attribute `lock_event`, which is "waiting",
     "acquired", "released" or "lost". See docs/operate/monitoring.md for the
     other attributes.
 
+    If a handler falls 10,000 messages behind, or 5 seconds at exit, messages
+    below a warning are dropped, and a warning says how many.
+
     If gevent or eventlet has patched `threading`, messages go to stderr instead
     of the logger. Warnings also go to stderr if your program hasn't imported
     `logging`.
     """
-    _leaselock.set_log_level(max(0, min(level, 50)))
+    _threads.request_log_level(max(0, min(level, 50)))
 
 
 #: The standard library modules that we import. `tests/test_import.py` checks this list against our source files.
@@ -219,6 +224,9 @@ if _is_first_import:
     atexit.register(_exit.ExitHandler())
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(before=_import_everything, after_in_child=_leaselock.after_fork_in_child)
+        # Ctrl-C can't interrupt the built-in methods, so it can't leave the log paused.
+        forks = _threads.FORKS
+        os.register_at_fork(before=_threads.pause_log, after_in_parent=forks.pop, after_in_child=forks.clear)
     # On these versions, the first `open` may be too late to start threads. See
     # https://github.com/python/cpython/issues/113964.
     if (3, 12) <= sys.version_info < (3, 12, 3):

@@ -61,6 +61,7 @@ class BaseStore:
 
     def _handle(self) -> StoreHandle:
         """Return this process's handle, opening the store if necessary."""
+        _threads.follow_logging()  # Every acquisition starts here.
         handle = self._handle_if_open()
         if handle is not None:
             return handle

@@ -17,6 +17,7 @@ the readers early. If even that is too late, any caller that waits for a call se
 from __future__ import annotations
 
 import _thread
+import atexit
 import itertools
 import sys
 import time
@@ -34,15 +35,22 @@ if TYPE_CHECKING:
 #: The value of `logging.WARNING`, to avoid importing `logging`.
 WARNING = 30
 
-#: How often to check, at interpreter exit, whether our threads have ended. In seconds.
-EXIT_CHECK_INTERVAL = 0.001
+#: How often to check on one of our threads while waiting for it, in seconds.
+CHECK_INTERVAL = 0.001
+#: How long a fork or the shutdown of `logging` waits for a log handler, in seconds. The handler may be stuck.
+LOG_TIMEOUT = 5
+
+#: The argument of `leaselock.log_level`.
+requested_level = WARNING
+#: One item for each fork in progress. The log reader starts no message meanwhile.
+FORKS: list[None] = []
 
 #: Listeners, keyed by the number that identifies them to the core. A listener is called with each of its questions, and
 #: finally with None.
 LISTENERS: dict[int, Callable[[Question | None], object]] = {}
 NUMBERS = itertools.count()
 
-# A forked child inherits the next three tables but none of the threads, so each entry records its process.
+# A forked child inherits the next tables but none of the threads, so each entry records its process.
 
 #: The processes that have started both readers.
 HAS_READERS: set[int] = set()
@@ -50,6 +58,12 @@ HAS_READERS: set[int] = set()
 READERS: dict[tuple[int, object], object] = {}
 #: The process of each of our running threads. The keys are arbitrary unique objects.
 RUNNING: dict[object, int] = {}
+#: For each process, the thread that is writing one of the core's log messages.
+LOG_WRITERS: dict[int, int] = {}
+#: For each process, the handler through which `logging.shutdown` calls `_drain_log`.
+LOG_DRAINS: dict[int, object] = {}
+#: The processes that drop all messages but warnings until the log has caught up.
+IS_SHEDDING: set[int] = set()
 
 
 def start_readers() -> bool:
@@ -78,11 +92,42 @@ def stop_readers(timeout: float) -> None:
     """Let the readers drain the queues, and wait up to `timeout` seconds for them and any callbacks to finish."""
     read_unless_readers_run()
     _leaselock.close_queues()
-    process, sleep = _leaselock.process_number(), unpatched(time, "sleep")
-    for _ in range(round(timeout / EXIT_CHECK_INTERVAL)):
-        if process not in RUNNING.values():
-            return
-        sleep(EXIT_CHECK_INTERVAL)
+    _wait_until(lambda: _leaselock.process_number() not in RUNNING.values(), timeout)
+
+
+def request_log_level(level: int) -> None:
+    global requested_level
+    requested_level = level
+    _leaselock.set_log_level(level)
+
+
+def follow_logging() -> None:
+    """Apply the level of the `leaselock` logger, and have the log drained before `logging` shuts down."""
+    if "logging" not in sys.modules:
+        return
+
+    import logging
+
+    # An inherited level doesn't count, or `basicConfig(level=INFO)` would fill every program's log with lock events.
+    if requested_level == WARNING:
+        _leaselock.set_log_level(min(getattr(_existing_logger(), "level", 0) or WARNING, WARNING))
+
+    process = _leaselock.process_number()
+    if process not in LOG_DRAINS:
+        # `atexit` calls its newest function first, and `logging.shutdown` flushes its newest handler first. We need
+        # both: the program may create handlers later, or log from an exit function that runs after ours.
+        LOG_DRAINS[process] = handler = logging.NullHandler()
+        vars(handler)["flush"] = atexit.register(_drain_log)
+
+
+def pause_log() -> None:
+    """Wait until no log message is being written. Called before each fork.
+
+    The child would otherwise inherit the lock of the log file's buffer in the locked state, and hang when it logs.
+    """
+    FORKS.append(None)
+    process, thread = _leaselock.process_number(), unpatched(_thread, "get_ident")()
+    _wait_until(lambda: LOG_WRITERS.get(process, thread) == thread, LOG_TIMEOUT)  # A handler may itself fork.
 
 
 def watch(call: Call[Any], when_over: Callable[[Call[Any]], object]) -> bool:
@@ -153,6 +198,16 @@ def _start_thread(function: Callable[..., object], *arguments: Any) -> bool:
     return True
 
 
+def _wait_until(condition: Callable[[], object], timeout: float) -> bool:
+    """Block this thread, even under gevent, until `condition` holds. Returns False after `timeout` seconds."""
+    deadline = time.monotonic() + timeout
+    while not condition():
+        if time.monotonic() > deadline:
+            return False
+        unpatched(time, "sleep")(CHECK_INTERVAL)
+    return True
+
+
 def _read(serve_next: Callable[[bool], bool]) -> None:
     """Serve one queue until it's closed. This is a reader thread's main loop."""
     # Exit if this queue already has a reader, since a second one would process entries out of order. That can happen
@@ -178,8 +233,41 @@ def _write_log_line(wait: bool) -> bool:
     line = _leaselock.next_log_line(wait)
     if line is None:
         return False
-    call_unraisably(_log, *line)
+    process = _leaselock.process_number()
+    is_dropped = process in IS_SHEDDING and line[0] < WARNING
+    try:
+        # `pause_log` announces its fork and then looks for a writer. We do the reverse, so one of us sees the other.
+        # With a lock instead, a busy reader could keep retaking it until the fork has timed out.
+        LOG_WRITERS[process] = unpatched(_thread, "get_ident")()
+        while FORKS:
+            LOG_WRITERS.pop(process, None)
+            unpatched(time, "sleep")(CHECK_INTERVAL)
+            LOG_WRITERS[process] = unpatched(_thread, "get_ident")()
+        if not is_dropped:
+            call_unraisably(_log, *line)
+    finally:
+        LOG_WRITERS.pop(process, None)
+        _leaselock.end_log_line(is_dropped)
+    if not _leaselock.log_backlog():
+        IS_SHEDDING.discard(process)
     return True
+
+
+def _drain_log() -> None:
+    """Wait for the queued messages to be written. If that takes too long, drop all but the warnings."""
+    read_unless_readers_run()
+    process = _leaselock.process_number()
+    if process not in IS_SHEDDING and not _wait_until(lambda: not _leaselock.log_backlog(), LOG_TIMEOUT):
+        IS_SHEDDING.add(process)
+        _wait_until(lambda: not _leaselock.log_backlog(), LOG_TIMEOUT)
+
+
+def _existing_logger() -> Any:
+    """Return the `leaselock` logger, or None. Creating it would let a later `dictConfig` disable it."""
+    import logging
+
+    logger = logging.root.manager.loggerDict.get("leaselock")
+    return logger if isinstance(logger, logging.Logger) else None
 
 
 def _log(level: int, text: str, attributes: dict[str, object]) -> None:
@@ -200,13 +288,14 @@ def log(level: int, text: str, error: BaseException | None = None, attributes: d
     if "logging" in sys.modules:
         import logging
 
-        logger = logging.getLogger("leaselock")
-        if not attributes:
-            logger.log(level, "%s", text, exc_info=error)
-        elif logger.isEnabledFor(level):
+        # `getLogger` and `isEnabledFor` take a lock that a fork or `dictConfig` may hold while it waits for us.
+        logger = _existing_logger() or logging.getLogger("leaselock")
+        lowest = logger.level or (requested_level if requested_level < WARNING else logger.getEffectiveLevel())
+        if level >= lowest and level > logger.manager.disable:
+            exc_info = None if error is None else (type(error), error, error.__traceback__)
+            record = logger.makeRecord(logger.name, level, __file__, 0, "%s", (text,), exc_info)
             # `extra` would raise an error if the program's record factory sets an attribute of the same name.
-            record = logger.makeRecord(logger.name, level, __file__, 0, "%s", (text,), None)
-            vars(record).update(attributes)
+            vars(record).update(attributes or {})
             logger.handle(record)
     elif level >= WARNING:
         if error is not None:

@@ -4,7 +4,7 @@
 //! emitting thread therefore only formats the message and queues it.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 
 use leaselock::{LockEvent, format_event};
 use pyo3::prelude::*;
@@ -13,7 +13,25 @@ use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::calls::queue::Queue;
 
-pub(super) static LOG: Queue<Line> = Queue::new();
+pub(super) static LOG: Queue<Entry, Backlog> = Queue::new();
+
+/// How far a slow handler may fall behind before messages below a warning are dropped. That many
+/// lines take about 7 MB. Warnings have as much room again, so only other warnings displace them.
+const MAX_BACKLOG: usize = 10_000;
+
+pub(super) enum Entry {
+    Line(Line),
+    /// Stands for a warning that counts the lines dropped since the previous such warning.
+    Dropped,
+}
+
+#[derive(Default)]
+pub(super) struct Backlog {
+    /// The entries that are queued or being written.
+    unwritten: AtomicUsize,
+    /// The dropped lines that no warning has counted yet.
+    dropped: AtomicUsize,
+}
 
 /// A message's level, its text, and the attributes for its `LogRecord`.
 type Line = (u8, String, BTreeMap<&'static str, Option<Value>>);
@@ -25,25 +43,62 @@ pub(crate) enum Value {
     Text(String),
 }
 
-/// Events below this Python `logging` level aren't forwarded.
-static MIN_LEVEL: AtomicU8 = AtomicU8::new(python_level(Level::WARN));
+/// Events below this Python `logging` level aren't forwarded. Importing the package sets it.
+static MIN_LEVEL: AtomicU8 = AtomicU8::new(u8::MAX);
 
 /// Forwards the library's messages at or above `level`, which is a Python `logging` level.
 #[pyfunction]
 pub(crate) fn set_log_level(level: u8) {
+    // Python calls this for every lock, and the level rarely changes.
+    if MIN_LEVEL.swap(level, Ordering::Relaxed) == level {
+        return;
+    }
+
     // Only the first call can install the subscriber. Even that fails if a program that embeds
     // Python has installed its own subscriber, which then receives the events.
     let _ = tracing::subscriber::set_global_default(PythonSubscriber);
-
-    MIN_LEVEL.store(level, Ordering::Relaxed);
     // `tracing` caches whether each call site is enabled, and the cache reflects the old level.
     tracing::callsite::rebuild_interest_cache();
 }
 
-/// Returns the next queued message, or `None` if `Queue::pop` does.
+/// Returns the next queued message, or `None` if `Queue::pop` does. The caller must follow each
+/// message with [`end_log_line`].
 #[pyfunction]
 pub(crate) fn next_log_line(py: Python<'_>, wait: bool) -> Option<Line> {
-    py.detach(|| LOG.pop(wait))
+    match py.detach(|| LOG.pop(wait))? {
+        Entry::Line(line) => Some(line),
+        Entry::Dropped => {
+            let count = LOG.state().dropped.swap(0, Ordering::SeqCst);
+            let text = format!("dropped {count} log messages, because a log handler is too slow");
+            Some((python_level(Level::WARN), text, BTreeMap::new()))
+        }
+    }
+}
+
+/// Called when Python has written or dropped a message.
+#[pyfunction]
+pub(crate) fn end_log_line(was_dropped: bool) {
+    if was_dropped {
+        count_dropped_line();
+    }
+    LOG.state().unwritten.fetch_sub(1, Ordering::SeqCst);
+}
+
+/// Returns how many messages are queued or being written.
+#[pyfunction]
+pub(crate) fn log_backlog() -> usize {
+    LOG.state().unwritten.load(Ordering::SeqCst)
+}
+
+fn push(entry: Entry) {
+    LOG.state().unwritten.fetch_add(1, Ordering::SeqCst);
+    LOG.push(Some(entry));
+}
+
+fn count_dropped_line() {
+    if LOG.state().dropped.fetch_add(1, Ordering::SeqCst) == 0 {
+        push(Entry::Dropped);
+    }
 }
 
 struct PythonSubscriber;
@@ -58,7 +113,12 @@ impl Subscriber for PythonSubscriber {
 
     fn event(&self, event: &Event<'_>) {
         let level = python_level(*event.metadata().level());
-        LOG.push(Some((level, format_event(event), attributes_of(event))));
+        let limit = if level < python_level(Level::WARN) { MAX_BACKLOG } else { 2 * MAX_BACKLOG };
+        if log_backlog() < limit {
+            push(Entry::Line((level, format_event(event), attributes_of(event))));
+        } else {
+            count_dropped_line();
+        }
     }
 
     // No span is ever enabled, so the remaining methods have nothing to do.

@@ -11,21 +11,23 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(crate) struct Queue<T>(OnceLock<Channel<T>>);
+/// A queue of `T`, and any state `S` that each process keeps about it.
+pub(crate) struct Queue<T, S = ()>(OnceLock<Channel<T, S>>);
 
 /// One process's channel.
 ///
 /// A forked child needs its own, because one of the parent's threads may have been using this one
 /// during the fork. A `OnceLock` can't be reset, so the channels form a linked list with one node
 /// per process generation.
-struct Channel<T> {
+struct Channel<T, S> {
     sender: Sender<Option<T>>,
     receiver: Mutex<Receiver<Option<T>>>,
+    state: S,
     process: u64,
-    in_child: Box<Queue<T>>,
+    in_child: Box<Queue<T, S>>,
 }
 
-impl<T: Send> Queue<T> {
+impl<T: Send, S: Default> Queue<T, S> {
     pub(super) const fn new() -> Self {
         Self(OnceLock::new())
     }
@@ -53,12 +55,16 @@ impl<T: Send> Queue<T> {
         self.channel();
     }
 
-    fn channel(&self) -> &Channel<T> {
+    pub(super) fn state(&self) -> &S {
+        &self.channel().state
+    }
+
+    fn channel(&self) -> &Channel<T, S> {
         let process = process_number();
         let channel = self.0.get_or_init(|| {
             let (sender, receiver) = channel();
             let (receiver, in_child) = (Mutex::new(receiver), Box::new(Self::new()));
-            Channel { sender, receiver, process, in_child }
+            Channel { sender, receiver, state: S::default(), process, in_child }
         });
         if channel.process == process { channel } else { channel.in_child.channel() }
     }
