@@ -5,7 +5,6 @@
 # Events are at info level, but `lost` is a warning unless the release itself finds the loss.
 import logging
 
-import leaselock
 from prometheus_client import Counter, Histogram
 
 BUCKETS = [0.1, 1, 10, 60, 300, 900, 3600]
@@ -25,6 +24,6 @@ class LockMetrics(logging.Handler):
             LOST.labels(record.reason).inc()
 
 
-logging.basicConfig(level=logging.INFO)
+logging.basicConfig()
 logging.getLogger("leaselock").addHandler(LockMetrics())
-leaselock.log_level(logging.INFO)
+logging.getLogger("leaselock").setLevel(logging.INFO)

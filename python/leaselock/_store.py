@@ -253,10 +253,11 @@ class Store(BaseStore):
         period ends raises `Timeout`. If clock skew makes the host and the store
         disagree about the period, the call raises `UnfitStore`.
 
-        Unlike with `once`, a result that can't be stored isn't an error,
-        regardless of the work's annotation. The call that ran the work returns
-        the result, and later calls in that period return an `Unstored`. A
-        warning is logged if `encode` fails.
+        Unlike with `once`, a type that JSON lacks, such as a date, isn't
+        converted, and a result that can't be stored isn't an error, regardless
+        of the work's annotation. The call that ran the work returns the result,
+        and later calls in that period return an `Unstored`. A warning is logged
+        if `encode` fails.
 
         Args:
         - `schedule`: a cron expression such as "30 1 * * *", a shorthand such
