@@ -8,6 +8,7 @@ use std::{fmt, thread};
 use futures::future::{BoxFuture, FutureExt};
 #[cfg(feature = "__http")]
 use leaselock_io::config::credentials::{Callback, CallbackError, Credentials, RefreshReason};
+use leaselock_io::config::options::Endpoint;
 use leaselock_io::config::redact;
 use leaselock_io::runtime::clock::{Clock, timeout};
 use leaselock_io::runtime::tasks::{TaskRuntime, Tasks};
@@ -474,6 +475,20 @@ impl StoreBuilder {
         match &self.location {
             StoreLocation::Url(url) => open::lacks_root_certificates(url, &self.variables()),
             StoreLocation::Objects(_) => false,
+        }
+    }
+
+    /// Returns the endpoint that a setting chooses for this store, without opening the store.
+    /// Returns `None` if the URL or the provider decides. This blocks while it reads the provider's
+    /// files.
+    ///
+    /// # Errors
+    /// Fails if the settings are invalid or contradict each other.
+    pub fn endpoint(mut self) -> Result<Option<Endpoint>> {
+        self.options.variables = self.variables();
+        match &self.location {
+            StoreLocation::Url(url) => open::endpoint(url, self.options),
+            StoreLocation::Objects(_) => Ok(None),
         }
     }
 }

@@ -85,7 +85,7 @@ fn main() -> ExitCode {
         Command::Escape(args) => escape::escape(&args),
         Command::Init => block_on(init::init(global)),
         Command::Doctor(args) => block_on(doctor::doctor(global, &args)),
-        Command::Config => commands::config::show_config(&settings),
+        Command::Config => commands::config::show_config(global, &settings),
         Command::Completions(args) => manual::completions(&args),
         Command::Man(args) => manual::manual(&args),
     };

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use leaselock::ErrorKind;
 use leaselock::diagnosis::{Diagnosis, Feature, Finding, Status, Support, Verdict};
+use serde::Serialize;
 
 use crate::args::{DoctorArgs, GlobalArgs};
 use crate::config::open;
@@ -29,11 +30,19 @@ pub(crate) async fn doctor(global: &GlobalArgs, args: &DoctorArgs) -> Result<u8,
         None => store.diagnose().await?,
     };
 
+    let endpoint = open::builder(global, open::only_url(global)?).endpoint()?;
     if args.json {
-        stdout::print_json(&diagnosis)?;
+        stdout::print_json(&Report { diagnosis: &diagnosis, endpoint })?;
     } else {
+        let mut heading = vec![store.url().to_owned()];
+        if let Some(endpoint) = endpoint {
+            heading.extend(wrapped(
+                "Endpoint:",
+                &format!("{}, from {}", endpoint.url, endpoint.origin),
+            ));
+        }
         // The report may have colours.
-        stdout::print_exact(&report(store.url(), &diagnosis))?;
+        stdout::print_exact(&report(heading, &diagnosis))?;
     }
 
     match diagnosis.obstacle().and_then(|obstacle| obstacle.problems.first()) {
@@ -42,9 +51,17 @@ pub(crate) async fn doctor(global: &GlobalArgs, args: &DoctorArgs) -> Result<u8,
     }
 }
 
-/// Formats the human-readable report: the store's URL, the findings, the features and the verdict.
-fn report(url: &str, diagnosis: &Diagnosis) -> String {
-    let mut lines = vec![url.to_owned()];
+/// The output of `--json`.
+#[derive(Serialize)]
+struct Report<'a, E> {
+    #[serde(flatten)]
+    diagnosis: &'a Diagnosis,
+    endpoint: Option<E>,
+}
+
+/// Formats the human-readable report. After the heading's `lines` come the findings, the features
+/// and the verdict.
+fn report(mut lines: Vec<String>, diagnosis: &Diagnosis) -> String {
     // If the store rejects even a create or an update, the later steps are skipped. Print only
     // their count, since a line for each would bury the failure.
     let (skipped, tried): (Vec<_>, Vec<_>) =

@@ -51,7 +51,8 @@ pub(crate) async fn open_at(global: &GlobalArgs, url: &str) -> Result<Store, Cli
     open_builder(global, builder(global, url)).await
 }
 
-fn builder(global: &GlobalArgs, url: &str) -> StoreBuilder {
+/// Returns a builder for the store at `url`, with the configured store options.
+pub(crate) fn builder(global: &GlobalArgs, url: &str) -> StoreBuilder {
     Store::builder(url)
         .options(global.store_settings.options(url))
         .check_preconditions(!global.no_check)

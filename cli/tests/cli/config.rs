@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use crate::support::{assert_code, finish, leaselock, report, stderr, stdout};
 
+mod endpoint;
 mod errors;
 mod files;
 mod nested;

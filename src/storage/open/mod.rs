@@ -20,6 +20,7 @@ use leaselock_io::backend::{Backend, OpenedStore};
 use leaselock_io::cloud;
 #[cfg(feature = "__http")]
 use leaselock_io::config::credentials::Callback;
+use leaselock_io::config::options::Endpoint;
 pub(crate) use leaselock_io::config::options::OpenOptions;
 use leaselock_io::config::redact::{self, before_query};
 use leaselock_io::config::url_parts::{
@@ -109,6 +110,27 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
     opened.prefix = full_prefix(&opened.prefix, &options)?;
     let printable = with_prefix(url.as_str(), options.prefix.as_deref());
     Ok((assemble(opened, options), printable))
+}
+
+/// Returns the endpoint that a setting chooses for the store at the URL `text`, if any.
+///
+/// # Errors
+/// Fails if the settings are invalid or contradict each other.
+pub(crate) fn endpoint(text: &str, mut options: OpenOptions) -> Result<Option<Endpoint>> {
+    let Ok(url) = Url::parse(text) else { return Ok(None) };
+    options.store_options.extend(options_in(&url));
+    require_withheld_options(&mut options)?;
+    reject_joined_options(&options)?;
+    options.take_max_requests(None)?;
+    match scheme_of(text, &url) {
+        #[cfg(feature = "aws-base")]
+        Ok(ObjectStoreScheme::AmazonS3) => cloud::aws::endpoint(&mut options),
+        #[cfg(feature = "azure-base")]
+        Ok(ObjectStoreScheme::MicrosoftAzure) => cloud::azure::endpoint(&url, &mut options),
+        #[cfg(feature = "gcp-base")]
+        Ok(ObjectStoreScheme::GoogleCloudStorage) => cloud::gcp::endpoint(&options),
+        _ => Ok(None),
+    }
 }
 
 /// Whether the URL `text` may refer to a cloud store, but the system has no root certificates.
