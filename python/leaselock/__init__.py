@@ -177,8 +177,8 @@ def log_level(level: int) -> None:
 #: Don't add `logging` or anything that imports it, such as `asyncio`: it would register its own hooks in the middle of
 #: a fork. We use those modules only if the user's program does.
 _STANDARD_MODULES = (
-    "annotationlib collections.abc contextlib contextvars dataclasses datetime decimal enum functools importlib inspect "
-    "itertools json math numbers operator pathlib pickle pkgutil re string threading traceback types typing "
+    "annotationlib base64 collections.abc contextlib contextvars dataclasses datetime decimal enum functools importlib "
+    "inspect itertools json math numbers operator pathlib pickle pkgutil re string threading traceback types typing "
     "urllib.parse uuid warnings weakref"
 ).split()
 

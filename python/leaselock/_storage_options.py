@@ -3,21 +3,27 @@
 A program that uses object storage already has settings for s3fs, deltalake, polars, PyIceberg or obstore. This module
 maps the common ones to the names used by the Rust object_store crate, and converts the values to strings. Unknown names
 are passed through for the Rust core to reject, and we then restore the user's spelling in the error message.
+
+An option that only tunes the other library is dropped. One that could choose the server or the identity never is: we
+either translate it, or say why we can't.
 """
 
 from __future__ import annotations
 
-from ._arguments import to_bool
+from ._arguments import is_bool, to_bool
+from .errors import InvalidUrl
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Iterator, Mapping
 
-#: Maps the option names of s3fs, gcsfs, adlfs and PyIceberg to ours, after `ICEBERG_PREFIXES` are stripped. polars,
-#: deltalake and obstore already use object_store's names.
+#: Maps the option names of s3fs, gcsfs, adlfs and PyIceberg to ours, after `ICEBERG_PREFIXES` are stripped and in
+#: lower case. polars, deltalake and obstore mostly use object_store's names.
 NAMES = {
     "key": "aws_access_key_id",
     "secret": "aws_secret_access_key",
+    "username": "aws_access_key_id",
+    "password": "aws_secret_access_key",
     "region_name": "aws_region",
     "profile": "aws_profile",
     "profile_name": "aws_profile",
@@ -28,36 +34,89 @@ NAMES = {
     "oauth2.token": "google_bearer_token",
     "service.host": "google_base_url",
     "requester_pays": "aws_request_payer",
+    "request_timeout": "read_timeout",
+    "connection_timeout": "connect_timeout",
+    "root_certificate": "proxy_ca_certificate",  # Despite its name, it's trusted for every server.
+    "aws_storage_allow_http": "allow_http",
+    "aws_iam_role_arn": "aws_role_arn",
+    "aws_s3_assume_role_arn": "aws_role_arn",
+    "aws_iam_role_session_name": "aws_role_session_name",
+    "aws_s3_role_session_name": "aws_role_session_name",
     # S3 request parameters, which s3fs accepts in `s3_additional_kwargs`.
-    "RequestPayer": "aws_request_payer",
-    "ServerSideEncryption": "aws_server_side_encryption",
-    "SSEKMSKeyId": "aws_sse_kms_key_id",
-    "BucketKeyEnabled": "aws_sse_bucket_key_enabled",
-    "SSEKMSEncryptionContext": "aws_sse_kms_encryption_context",
-    "ACL": "aws_acl",
-    "GrantFullControl": "aws_grant_full_control",
-    "GrantRead": "aws_grant_read",
-    "StorageClass": "aws_storage_class",
-    "Tagging": "aws_tagging",
-    "ChecksumAlgorithm": "aws_checksum_algorithm",
+    "requestpayer": "aws_request_payer",
+    "serversideencryption": "aws_server_side_encryption",
+    "ssekmskeyid": "aws_sse_kms_key_id",
+    "bucketkeyenabled": "aws_sse_bucket_key_enabled",
+    "ssekmsencryptioncontext": "aws_sse_kms_encryption_context",
+    "acl": "aws_acl",
+    "grantfullcontrol": "aws_grant_full_control",
+    "grantread": "aws_grant_read",
+    "storageclass": "aws_storage_class",
+    "tagging": "aws_tagging",
+    "checksumalgorithm": "aws_checksum_algorithm",
 }
-ICEBERG_PREFIXES = ("s3.", "client.", "adls.", "gcs.")
+
+#: Maps the prefix of a PyIceberg property to the URLs that it applies to.
+ICEBERG_PREFIXES = {"s3.": ("s3",), "client.": ("s3",), "adls.": ("az", "abfs", "adl"), "gcs.": ("gs",)}
+
+#: Options in which s3fs nests further options for boto3.
+NESTED = ("client_kwargs", "config_kwargs", "s3", "s3_additional_kwargs")
 
 #: Options that identify the settings as written for s3fs.
-S3FS_NAMES = ("key", "secret", "client_kwargs", "s3_additional_kwargs")
+S3FS_NAMES = ("key", "secret", "username", *NESTED)
 
-#: Options that are irrelevant to our locks: deltalake's own locking, and s3fs's caches.
-IGNORED = (
-    "aws_s3_allow_unsafe_rename",
-    "aws_s3_locking_provider",
-    "delta_dynamo_table_name",
-    "default_block_size",
-    "default_cache_type",
-    "default_fill_cache",
-    "listings_expiry_time",
-    "skip_instance_cache",
-    "use_listings_cache",
+#: Options for the other libraries' caches, retries, transfers and locking, none of which we use.
+IGNORED = frozenset(
+    # s3fs and boto3
+    "asynchronous cache_regions default_block_size default_cache_type default_fill_cache fixed_upload_size "
+    "listings_expiry_time local_expiry_check loop max_concurrency max_paths max_pool_connections parameter_validation "
+    "payload_signing_enabled request_checksum_calculation response_checksum_validation retries skip_instance_cache "
+    "tcp_keepalive use_listings_cache user_agent_extra version_aware "
+    # gcsfs and adlfs
+    "assume_container_exists block_size blocksize cache_timeout cache_type consistency default_location project "
+    # deltalake
+    "allow_unsafe_rename aws_ec2_metadata_timeout aws_force_credential_load aws_s3_allow_unsafe_rename "
+    "aws_s3_get_internal_server_error_retries aws_s3_locking_provider aws_s3_pool_idle_timeout_seconds "
+    "aws_sts_pool_idle_timeout_seconds backoff_config.base backoff_config.init_backoff backoff_config.max_backoff "
+    "max_retries mount_allow_unsafe_rename object_store_concurrency_limit retry_timeout "
+    # polars
+    "file_cache_ttl rate_read_ceiling rate_read_floor rate_read_init rate_write_ceiling rate_write_floor "
+    "rate_write_init retry_base_multiplier retry_init_backoff_ms retry_max_backoff_ms retry_timeout_ms "
+    # PyIceberg. `_azure_endpoint` reads the Blob API's scheme.
+    "default_bucket_location dfs_storage_scheme blob_storage_scheme oauth2.token_expires_at project_id resolve_region "
+    "retry_strategy_impl".split()
 )
+
+#: Options that change nothing for us if they have one of these values.
+USUAL_VALUES = {
+    "access": ("full_control", "read_write"),
+    "location_mode": ("primary",),
+    "py-io-impl": ("pyiceberg.io.fsspec.FsspecFileIO", "pyiceberg.io.pyarrow.PyArrowFileIO"),
+    "signature_version": ("s3v4", "v4"),
+    "verify": ("true",),
+    "addressing_style": ("auto",),
+    "aws_s3_addressing_style": ("auto",),
+}
+
+USE_PROVIDER = "pass a function that returns the credentials as credential_provider"
+ICEBERG_CATALOG = "it configures an Iceberg catalog; pass only the properties that begin with s3., adls. or gcs."
+
+#: Says why we can't follow an option. An entry that ends with a dot covers every name that begins with it.
+UNSUPPORTED = {
+    "session": USE_PROVIDER,
+    "credential": f"{USE_PROVIDER}, or use account_key or sas_token; an Iceberg catalog's login doesn't apply",
+    "signer": f"leaselock signs its own requests; {USE_PROVIDER}",
+    "signer.": f"leaselock signs its own requests; {USE_PROVIDER}",
+    "signature_version": "leaselock signs with version 4; for unsigned requests, pass anon=True",
+    "config": "pass its settings as a dict in config_kwargs",
+    "verify": "name the CA file in the environment variable AWS_CA_BUNDLE",
+    "proxies": "leaselock uses one proxy for all requests; name it in proxy_url",
+    "default_headers": "leaselock can't add headers, and they may select the account",
+    "sas_token.": "pass the token for this store's account as adls.sas-token, with adls.account-name",
+    "dfs_storage_authority": "leaselock uses the Blob API; pass adls.blob-storage-authority too",
+    "uri": ICEBERG_CATALOG,
+    "warehouse": ICEBERG_CATALOG,
+}
 
 
 def normalised(url: str, given: Mapping[str, object]) -> dict[str, str]:
@@ -69,7 +128,7 @@ def normalised(url: str, given: Mapping[str, object]) -> dict[str, str]:
 def tolerates_http_endpoint(url: str, given: Mapping[str, object]) -> bool:
     """Return True for s3fs or PyIceberg settings. Those libraries accept an http:// endpoint without `allow_http`."""
     has_endpoint = not url.startswith(("file:", "memory:"))
-    return has_endpoint and any(name in S3FS_NAMES or name.startswith(ICEBERG_PREFIXES) for name in given)
+    return has_endpoint and any(name in S3FS_NAMES or _iceberg_prefix(name) for name in given)
 
 
 def with_given_names(message: str, url: str, given: Mapping[str, object]) -> str:
@@ -87,30 +146,122 @@ def with_given_names(message: str, url: str, given: Mapping[str, object]) -> str
 
 def _renamed(url: str, given: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
     """Yield `(given name, our name, string value)` for each option."""
+    # One set of PyIceberg properties may serve several clouds. If it has none for this one, the URL may be wrong.
+    own_prefixes = tuple(prefix for prefix, schemes in ICEBERG_PREFIXES.items() if url.startswith(schemes))
+    has_own_properties = any(name.startswith(own_prefixes) for name in given)
+
     for name, value in given.items():
+        prefix = _iceberg_prefix(name)
+        is_for_other_cloud = prefix and prefix not in own_prefixes and has_own_properties
+        is_overridden = prefix == "client." and given.get(name.replace(prefix, "s3.", 1))
         # Programs often forward unset options as None, which must not become the string "None".
-        if value is None or name.lower() in IGNORED:
+        if value is None or is_for_other_cloud or is_overridden:
             continue
-        if name in ("client_kwargs", "s3_additional_kwargs"):  # Nested options that s3fs passes to boto3.
+        if name in NESTED and hasattr(value, "items"):
             yield from _renamed(url, value)
-        elif name == "use_ssl":
-            yield name, "allow_http", _text(not to_bool(value))
-        else:
-            yield name, _our_name(url, name), _text(value)
+            continue
+        short_name = name[len(prefix) :].replace("-", "_") if prefix else name
+        for ours, text in _translated(url, name, short_name, value, given).items():
+            yield name, ours, text
 
 
-def _our_name(url: str, name: str) -> str:
-    for prefix in ICEBERG_PREFIXES:
-        if name.startswith(prefix):
-            name = name[len(prefix) :].replace("-", "_")
-    # In gcsfs, `token` is the path to a credentials file, not a token.
-    if name == "token" and url.startswith("gs:"):
-        return "google_application_credentials"
-    return NAMES.get(name, name)
+def _iceberg_prefix(name: str) -> str:
+    return next((prefix for prefix in ICEBERG_PREFIXES if name.startswith(prefix)), "")
+
+
+def _translated(url: str, name: str, short_name: str, value: Any, given: Mapping[str, Any]) -> dict[str, str]:
+    """Return our options for the option `name`, which is `short_name` without its PyIceberg prefix."""
+    key, text = short_name.lower(), _text(value)
+    # deltalake's settings for DynamoDB are all for its own locking.
+    if key in IGNORED or "dynamo" in key or text in USUAL_VALUES.get(key, ()):
+        return {}
+
+    match key, text.lower():
+        case "use_ssl", _:
+            return {"allow_http": _text(not to_bool(value))}
+        case "verify", "false":
+            return {"allow_invalid_certificates": "true"}
+        case ("addressing_style" | "aws_s3_addressing_style", "path" | "virtual") | (
+            "path_style_access",
+            "true" | "false",
+        ):
+            return {"aws_virtual_hosted_style_request": _text(text.lower() in ("virtual", "false"))}
+        case "signature_version", _ if type(value).__name__ == "UNSIGNED":
+            return {"skip_signature": "true"}
+        case "proxies", _ if hasattr(value, "values") and len(set(value.values())) <= 1:
+            return {"proxy_url": next(iter(value.values()))} if value else {}
+        case "ssecustomeralgorithm", "aes256":
+            return {"aws_server_side_encryption": "sse-c"}
+        case "ssecustomerkey", _:
+            from base64 import b64encode
+
+            return {
+                "aws_sse_customer_key_base64": b64encode(value if isinstance(value, bytes) else text.encode()).decode()
+            }
+        case "account_host" | "blob_storage_authority", _:
+            return {"azure_storage_endpoint": _azure_endpoint(name, text, given)}
+        case "dfs_storage_authority", _ if given.get("adls.blob-storage-authority"):
+            return {}
+        case "token", _ if url.startswith("gs:"):
+            return _google_token(name, value)
+        case "endpoint_url", _ if url.startswith("gs:"):
+            return {"google_base_url": text}
+        case "requester_pays", "false" if url.startswith("gs:"):
+            return {}
+
+    if reason := UNSUPPORTED.get(key) or UNSUPPORTED.get(key.partition(".")[0] + "."):
+        raise _unsupported(name, reason)
+    if key.endswith("timeout"):
+        text = _duration(value, is_seconds=name != short_name)
+    return {NAMES.get(key, short_name): text}
+
+
+def _azure_endpoint(name: str, host: str, given: Mapping[str, Any]) -> str:
+    """Return the endpoint for adlfs's `account_host`, or for PyArrow's authority, which lacks the account."""
+    if name.endswith("host"):
+        return host if "://" in host else f"https://{host}"
+    account, scheme = given.get("adls.account-name"), given.get("adls.blob-storage-scheme") or "https"
+    if not account:
+        raise _unsupported(name, "it needs adls.account-name")
+    return f"{scheme}://{account}{host}" if host.startswith(".") else f"{scheme}://{host}/{account}"
+
+
+def _google_token(name: str, token: object) -> dict[str, str]:
+    """Translate `token`, which is a bearer token in polars, but may also be a method, a key or a path in gcsfs."""
+    import json
+    import os
+
+    match token:
+        case "google_default":
+            return {}
+        case "anon":
+            return {"skip_signature": "true"}
+        case {"type": "service_account"}:
+            return {"google_service_account_key": json.dumps(token)}
+        case str() if token not in ("browser", "cache", "cloud"):
+            is_path = not token or token.endswith(".json") or set(token) & set("/\\{") or os.path.exists(token)
+            return {"google_application_credentials" if is_path else "google_bearer_token": token}
+        case os.PathLike():
+            return {"google_application_credentials": os.fspath(token)}
+    raise _unsupported(name, f"leave it out to use the application default credentials, or {USE_PROVIDER}")
+
+
+def _duration(value: Any, *, is_seconds: bool) -> str:
+    """Add the unit to a number of seconds. PyIceberg's properties are strings, but count seconds too."""
+    if hasattr(value, "total_seconds"):
+        value = value.total_seconds()
+    is_number = isinstance(value, (int, float)) and not is_bool(value)
+    return f"{value}s" if is_number or (is_seconds and _text(value)[-1:].isdigit()) else _text(value)
 
 
 def _text(value: object) -> str:
-    return str(value).lower() if isinstance(value, bool) else str(value)
+    if isinstance(value, bytes):
+        return value.decode(errors="replace")
+    return str(value).lower() if is_bool(value) else str(value)
+
+
+def _unsupported(name: str, reason: str) -> InvalidUrl:
+    return InvalidUrl(f"the store option {name} is not supported as given (hint: {reason})")
 
 
 def from_obstore(store: Any) -> tuple[str, dict[str, Any], Any]:

@@ -103,8 +103,8 @@ def test_options_of_other_libraries_are_known(tmp_path, library):
     [
         (
             "s3://locks",
-            {"s3.path-style-access": "true"},
-            'unknown store option: "s3.path-style-access" (hint: leave it',
+            {"s3.access-point": "a"},
+            'unknown store option: "s3.access-point" (hint: leave it',
         ),
         ("s3://locks", {"py-io-impl": "pyarrow"}, 'unknown store option: "py-io-impl"'),
         ("s3://locks", {"gcs.oauth2.token": "a"}, 'unknown store option: "gcs.oauth2.token"'),
