@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use crate::cloud::aws::profile_secrets;
 use crate::cloud::aws::profile_syntax::{self, ProfileFile, Quoting, Section, without_comment};
 use crate::cloud::http::quoted_secrets;
+use crate::cloud::settings::without_quotes;
 use crate::config::{paths, text_file};
 use crate::runtime::variables::Variables;
 
@@ -188,9 +189,10 @@ impl Profile {
         value_in(self.credentials.as_ref(), key).or(value_in(self.config.as_ref(), key))
     }
 
-    /// Like [`get`](Self::get), for a value that can't contain spaces. Removes a comment after it.
+    /// Like [`get`](Self::get), for a value that can't contain spaces or quotes. Removes the quotes
+    /// around it, and a comment after it.
     pub(super) fn get_word(&self, key: &str) -> Option<&str> {
-        self.get(key).map(without_comment)
+        self.get(key).map(without_comment).map(without_quotes)
     }
 
     /// Like [`get`](Self::get), for a file's path. Removes a comment unless it's part of the name.
