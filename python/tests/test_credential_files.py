@@ -21,6 +21,7 @@ from test_credentials import (  # noqa: F401 (fixtures)
     PERSON,
     ROLE,
     WEB_IDENTITY,
+    WORKFORCE,
     amazon,
     export,
     google,
@@ -80,6 +81,7 @@ FILES = {
     "Google key": ("gs://lake", {"GOOGLE_SERVICE_ACCOUNT": "{home}/login"}, {"login": "GOOGLE_KEY"}, "Bearer ey"),
     "default Google key": ("gs://lake", DEFAULT_LOGIN, {"login": "GOOGLE_KEY"}, "Bearer ey"),
     "Google user": ("gs://lake", DEFAULT_LOGIN, {"login": json.dumps(PERSON)}, "Bearer <person>"),
+    "workforce user": ("gs://lake", DEFAULT_LOGIN, {"login": json.dumps(WORKFORCE)}, "Bearer <person>"),
     "external account": ("gs://lake", DEFAULT_LOGIN, {"login": FROM_FILE, "token": "identity"}, "federated-identity"),
     "subject token": ("gs://lake", DEFAULT_LOGIN, {"token": "identity\n", "login": FROM_FILE}, "federated-identity"),
 }
@@ -87,7 +89,7 @@ FILES = {
 
 def clouds(request):
     """Simulates the token services and stores of all three clouds. Each issued token names what it was issued for."""
-    form = dict(parse_qsl(request.body))
+    form = json.loads(request.body) if request.body.startswith("{") else dict(parse_qsl(request.body))
     if secret := form.get("client_assertion") or form.get("refresh_token"):
         return 200, json.dumps({"access_token": f"<{secret}>", "expires_in": 3600})
     if request.url == "/agent":
@@ -200,6 +202,10 @@ def test_older_host_of_a_region_is_accepted(url, serve, export):
     "key, secret, meant",
     [
         ('"AKIA1"', '"secret-of-AKIA1"', "AKIA1"),
+        ('"one"', '"secret-of-one"', "one"),
+        ("'one'", "'secret-of-one' # ours", "one"),
+        ('"one"', "secret-of-one", "one"),
+        ("one", "secret-of-one'", None),
         ("one # ours", "secret-of-one # ours", "one"),
         ("AKIA2", "secret-of-AKIA2 # ours", "AKIA2"),
         ("Tr0ub4dor3CorrectHorse", "secret-of-Tr0ub4dor3CorrectHorse #42", None),
@@ -212,6 +218,25 @@ def test_secret_loses_only_what_cannot_be_part_of_it(key, secret, meant, serve, 
     through(proxy).lock("x").inspect()
     signer = signer_of(proxy.seen[-1])
     assert (signer and signer["key"]) == meant
+
+
+@pytest.mark.parametrize("key, secret", [("one", '"HUSH"'), ('"one', "HUSH"), ('"one"', "“HUSH”"), ("`one`", "HUSH")])
+@pytest.mark.parametrize("file, title", [(".aws/credentials", "default"), (".boto", "Credentials")])
+def test_quotes_that_may_be_part_of_a_key_are_named(file, title, key, secret, serve, home):
+    (home / file).write_bytes(f"[{title}]\naws_access_key_id = {key}\naws_secret_access_key = {secret}".encode())
+    proxy = serve(amazon)
+    with pytest.raises(leaselock.MissingCredentials, match="quotes") as raised:
+        through(proxy).lock("x").inspect()
+    assert "HUSH" not in str(raised.value) and not proxy.seen
+
+
+def test_role_may_be_quoted(serve, home):
+    role = 'role_arn = "arn:aws:iam::123456789012:role/a"\nsource_profile = p\nexternal_id = "ours"'
+    (home / ".aws/config").write_text(f"[default]\n{role}\n[profile p]\n{written('p')}")
+    proxy = serve(amazon)
+    through(proxy).lock("x").inspect()
+    form = dict(parse_qsl(proxy.seen[0].body))
+    assert (form["RoleArn"], form["ExternalId"]) == ("arn:aws:iam::123456789012:role/a", "ours")
 
 
 def test_role_may_have_comments_and_fips_without_a_region(serve, home):

@@ -334,7 +334,6 @@ def test_server_and_keys_are_those_of_boto3(situation, serve, home, export):
         (KEYS, f"[default]\nregion = {'aB1' * 13}\n", "the region looks like a secret key"),
         (KEYS, "[default]\nregion = eu-west-1\n\nstray\n", "config is malformed: line 4 is neither"),
         ({**KEYS, "AWS_DEFAULT_REGION": "cn-north-1", "AWS_USE_FIPS_ENDPOINT": "true"}, "", "AWS_USE_FIPS_ENDPOINT"),
-        ({}, "[default]\nlogin_session = arn:aws:iam::123456789012:user/me\n", "login_session"),
         ({}, f"[default]\n{ROLE}a\nsource_profile = default\nmfa_serial = 1\n", "mfa_serial"),
         ({}, f"[default]\n{ROLE}a\nsource_profile = default\n", "cycle"),
         pytest.param(
@@ -952,6 +951,7 @@ LOGINS = [
     "Fabric",
     "federation",
     "source of a federation",
+    "workforce user",
 ]
 
 
@@ -980,6 +980,11 @@ def log_in(home, export):
         elif login == "Fabric":
             export(AZURE_FABRIC_TOKEN_SERVICE_URL=service, AZURE_FABRIC_SESSION_TOKEN=SECRET)
             export(AZURE_FABRIC_WORKLOAD_HOST="host", AZURE_FABRIC_CLUSTER_IDENTIFIER="cluster")
+        elif login == "workforce user":
+            user = {**WORKFORCE, "token_url": service, "client_secret": SECRET, "refresh_token": "HUSH5/HUSH6"}
+            (home / "login.json").write_text(json.dumps(user))
+            export(GOOGLE_APPLICATION_CREDENTIALS=home / "login.json")
+            return "gs://lake"
         else:
             source = {"file": str(token)} if login == "federation" else {"url": service, "headers": {"X-Own": SECRET}}
             file = {**FEDERATION, "token_url": service, "credential_source": {**source, "format": {"type": "text"}}}
@@ -1194,6 +1199,14 @@ FEDERATION = {
     },
 }
 PERSON = {"type": "authorized_user", "client_id": "c", "client_secret": "s", "refresh_token": "person"}
+#: What `gcloud` writes for a user who signs in through another identity provider.
+WORKFORCE = {
+    **PERSON,
+    "type": "external_account_authorized_user",
+    "audience": "//iam.googleapis.com/locations/global/workforcePools/p/providers/okta",
+    "token_url": "https://sts.googleapis.com/v1/oauthtoken",
+    "universe_domain": "googleapis.com",
+}
 
 
 def google(request):

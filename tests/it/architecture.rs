@@ -281,6 +281,7 @@ fn only_records_know_their_json() {
         "crates/io/src/cloud/aws/credentials.rs",
         "crates/io/src/cloud/azure/credentials.rs",
         "crates/io/src/cloud/gcp/credentials.rs",
+        "crates/io/src/cloud/gcp/workforce.rs",
         "crates/io/src/cloud/credentials/",
         "crates/io/src/cloud/http/quoted_secrets.rs",
     ];
@@ -323,7 +324,9 @@ fn clocks_and_random_numbers_have_one_source() {
         [""; 0]
     );
     let random = ["getrandom", "new_v4", "rand::"];
-    assert_eq!(offenders_in_library(&random, &["crates/io/src/runtime/rng.rs"]), [""; 0]);
+    // A login's RSA signature needs the cryptography library's own generator.
+    let allowed = ["crates/io/src/runtime/rng.rs", "crates/io/src/cloud/credentials/reqsign.rs"];
+    assert_eq!(offenders_in_library(&random, &allowed), [""; 0]);
 }
 
 /// These folders run on the library's thread, where a subscriber that blocks would delay renewals.

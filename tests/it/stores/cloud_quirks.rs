@@ -116,10 +116,11 @@ async fn service_that_only_ever_returns_404_has_no_credentials() {
     let service = Stub::start(|_| with_length(404, &[], ""));
     let store = Stub::start(|_| with_length(404, &[], ABSENT)).as_azure(&service).await;
 
-    let error = store.lock("x").inspect().await.expect_err("gets no token");
+    let at_first = store.lock("x").try_inspect().await.expect_err("gets no token");
+    let in_the_end = store.lock("x").inspect().await.expect_err("gets no token");
 
-    assert_eq!(error.kind(), ErrorKind::MissingCredentials, "{error:?}");
-    assert!(service.heads().len() > 1);
+    assert_eq!(at_first.kind(), ErrorKind::Unavailable, "{at_first:?}");
+    assert_eq!(in_the_end.kind(), ErrorKind::MissingCredentials, "{in_the_end:?}");
 }
 
 #[tokio::test]

@@ -231,6 +231,15 @@ fn other_google_credentials_are_not_quoted() {
         });
         in_file(later(), login)
     };
+    let workforce = |url: &str| {
+        json!({
+            "type": "external_account_authorized_user",
+            "token_url": url,
+            "client_id": "id",
+            "client_secret": "SECRET",
+            "refresh_token": "SECRET",
+        })
+    };
     let text = json!({"type": "text"});
     let in_json = json!({"type": "json", "subject_token_field_name": "value"});
     let unparsable_token =
@@ -255,6 +264,8 @@ fn other_google_credentials_are_not_quoted() {
             later(),
             json!({"type": "impersonated_service_account", "source_credentials": "SECRET"}),
         ),
+        in_file(later(), workforce("http://SERVER")).response(200, r#"{"expires_in":"SECRET"}"#),
+        in_file(later(), workforce("SECRET SECRET")),
         federation(json!("SECRET")),
         unparsable_token.clone(),
         Case { named: "the subject token", ..unparsable_token },
@@ -290,6 +301,12 @@ fn azure_credentials_are_not_quoted() {
             .variable("AZURE_CLIENT_ID", "id")
             .variable("AZURE_TENANT_ID", "tenant")
     };
+    let certificate = |text: &str| {
+        principal("AZURE_CLIENT_CERTIFICATE_PATH")
+            .variable("AZURE_CLIENT_CERTIFICATE_PATH", "~/app.pem")
+            .file("app.pem", text)
+    };
+    let block = |tag| format!("-----BEGIN {tag}-----\nSECRETxy\n-----END {tag}-----\n");
     let wrong_type = r#"{"access_token":"a","expires_in":"SECRET","expires_on":["SECRET"]}"#;
 
     check(&[
@@ -307,6 +324,11 @@ fn azure_credentials_are_not_quoted() {
             .variable("AZURE_CLIENT_SECRET", "SECRET")
             .response(200, wrong_type),
         principal("AZURE_FEDERATED_TOKEN_FILE").variable("AZURE_FEDERATED_TOKEN_FILE", "SECRET"),
+        certificate(&block("PRIVATE KEY")),
+        certificate(&(block("CERTIFICATE") + &block("PRIVATE KEY"))),
+        certificate(&(block("CERTIFICATE") + &block("ENCRYPTED PRIVATE KEY"))),
+        certificate("-----BEGIN SECRET-----\nAAAA\n-----END PRIVATE KEY-----\n"),
+        certificate("").variable("AZURE_CLIENT_CERTIFICATE_PATH", &block("PRIVATE KEY")),
         principal("bad token")
             .variable("AZURE_FEDERATED_TOKEN_FILE", "~/token")
             .file("token", "SECRET\n")
@@ -407,7 +429,7 @@ fn other_mistakes_name_their_setting() {
     let keys = format!("{S3}&aws_access_key_id=a&aws_secret_access_key=b");
     check(&[
         Case::in_variable(&keys, "AWS_UNSIGNED_PAYLOAD", "SECRET"),
-        Case::in_variable(&keys, "AWS_CONNECT_TIMEOUT", "SECRET"),
+        Case::at_open(&format!("{keys}&connect_timeout=soon"), "connect_timeout"),
         Case::in_variable(&keys, "AWS_CHECKSUM_ALGORITHM", "SECRET"),
         Case::in_variable(&keys, "AWS_SERVER_SIDE_ENCRYPTION", "SECRET"),
         Case::in_variable(AZURE, "AZURE_CREDENTIAL_TYPE", "SECRET"),

@@ -34,7 +34,7 @@ use crate::cloud::credentials::client::{CredentialConnector, is_silence};
 use crate::cloud::credentials::diagnosis::json_fault;
 use crate::cloud::credentials::reqsign::{self, Http};
 use crate::cloud::credentials::reqsign_errors::{explain, own_error};
-use crate::cloud::credentials::{Fetched, RESTART_ADVICE, Source, secret_file};
+use crate::cloud::credentials::{Expiry, Fetched, RESTART_ADVICE, Source, secret_file};
 use crate::cloud::settings::{Settings, without_quotes};
 use crate::config::credentials::RefreshReason;
 use crate::runtime::clock::{Clock, timeout};
@@ -54,6 +54,8 @@ const WEB_IDENTITY_VARIABLES: [&str; 3] =
 const MAX_CHAINED_ROLES: usize = 16;
 /// How long to wait for an IMDSv2 token if falling back to IMDSv1 is allowed. Matches boto3.
 const OPTIONAL_TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
+
+const QUOTES: [char; 7] = ['"', '\'', '`', '“', '”', '‘', '’'];
 
 const METADATA_SERVICE: &str = "the EC2 metadata service";
 const HOP_LIMIT: &str = "the EC2 metadata service does not respond to the IMDSv2 token request. In \
@@ -75,7 +77,7 @@ enum SourceKind {
     WebIdentityOfProfile,
     SingleSignOn,
     Keys(File),
-    /// Unsupported. If configured, it must cause an error rather than be skipped.
+    /// A login from `aws login`.
     LoginSession,
     Process,
     /// A credentials file of boto 2 or of the original EC2 tools.
@@ -154,10 +156,8 @@ impl Source<AwsCredential> for AwsSources {
             );
         }
         // Despite its name, `expires_in` is a point in time.
-        Ok(Fetched {
-            credentials: Arc::new(credentials),
-            expiry: reqsign::expiry(found.expires_in),
-        })
+        let end = found.expires_in.map(|end| Expiry::At(end.as_system_time().into()));
+        Ok(Fetched { credentials: Arc::new(credentials), expiry: end.unwrap_or(Expiry::Never) })
     }
 }
 
@@ -268,7 +268,7 @@ impl AwsSources {
             }
             SourceKind::Keys(file) => keys_of(profile, file),
             SourceKind::LoginSession if profile.has("login_session") => {
-                Err(unsupported(profile, "login_session"))
+                self.of_login_session(profile).await.map(Some)
             }
             SourceKind::Process => match profile.get("credential_process") {
                 Some(command) => self.of_process(profile, command).await.map(Some),
@@ -297,14 +297,9 @@ impl AwsSources {
 
     /// Returns the keys in `AWS_CREDENTIAL_FILE`, or else those in boto 2's configuration.
     fn of_obsolete_file(&self) -> Result<Option<aws::Credential>> {
-        let keys = |id: &str, secret: Option<&str>, file: &str| match secret {
-            Some(secret) if !id.is_empty() && !secret.is_empty() => Ok(Some(aws::Credential {
-                access_key_id: id.to_owned(),
-                secret_access_key: secret.to_owned(),
-                session_token: None,
-                expires_in: None,
-            })),
-            _ => Err(Error::config_invalid(format!("{file} has only half of a key pair"))),
+        let keys = |id: &str, secret: Option<&str>, file: &str| {
+            let keys = written_keys(id, secret, None);
+            keys.map(Some).map_err(|problem| Error::config_invalid(format!("{file} {problem}")))
         };
 
         if let Some(path) = self.variables.get("AWS_CREDENTIAL_FILE") {
@@ -332,7 +327,12 @@ impl AwsSources {
     ) -> BoxFuture<'a, Result<aws::Credential>> {
         async move {
             if profile.has("mfa_serial") {
-                return Err(unsupported(profile, "mfa_serial"));
+                let way_out = format!(
+                    "has mfa_serial, which leaselock does not support: use another profile with \
+                     `credential_process = aws configure export-credentials --profile {}`",
+                    proto::types::text::quoted(profile.name())
+                );
+                return Err(fault(profile, &way_out));
             }
             if visited.len() >= MAX_CHAINED_ROLES {
                 let problem =
@@ -447,17 +447,22 @@ impl AwsSources {
         found.ok_or_else(|| fault(profile, "has incomplete sso_… keys"))
     }
 
+    /// Asks the AWS CLI for the credentials from `aws login`. `reqsign` has no provider for them,
+    /// and refreshing them rewrites the CLI's own cache.
+    async fn of_login_session(&self, profile: &Profile) -> Result<aws::Credential> {
+        let arguments = ["configure", "export-credentials", "--profile", profile.name()];
+        let options = ["--format", "process", "--no-cli-auto-prompt"];
+        self.printed_by("aws", &[&arguments[..], &options].concat()).await.map_err(|error| {
+            fault(
+                profile,
+                &format!("needs the AWS CLI and `aws login` for its login_session: {error}"),
+            )
+        })
+    }
+
     /// Runs the profile's `credential_process`. We don't leave this to `reqsign`, because it splits
     /// `command` into arguments differently from boto3.
     async fn of_process(&self, profile: &Profile, command: &str) -> Result<aws::Credential> {
-        #[derive(Deserialize)]
-        struct Printed {
-            #[serde(rename = "Version")]
-            version: u32,
-            #[serde(flatten)]
-            keys: IssuedKeys,
-        }
-
         let words = profile::command_words(command).unwrap_or_default();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let Some((program, arguments)) = words.split_first() else {
@@ -466,6 +471,19 @@ impl AwsSources {
                 "has a credential_process that is empty or has an unclosed quote",
             ));
         };
+        self.printed_by(program, arguments).await
+    }
+
+    /// Runs a program that prints credentials in the format of a `credential_process`.
+    async fn printed_by(&self, program: &str, arguments: &[&str]) -> Result<aws::Credential> {
+        #[derive(Deserialize)]
+        struct Printed {
+            #[serde(rename = "Version")]
+            version: u32,
+            #[serde(flatten)]
+            keys: IssuedKeys,
+        }
+
         let output = self.context.command_execute(program, arguments).await?;
 
         let failure = if output.success() {
@@ -555,35 +573,52 @@ fn assumes_role(profile: &Profile) -> bool {
 /// a secret key or session token in it wouldn't match this access key ID.
 fn keys_of(profile: &Profile, file: File) -> Result<Option<aws::Credential>> {
     let Some(id) = profile.get_in(file, "aws_access_key_id") else { return Ok(None) };
-    let mut secret = profile.get_in(file, "aws_secret_access_key").unwrap_or_default();
-    // On some servers the secret is a password, which may contain ` #`. So we need another sign that
-    // this is a comment: AWS issued the key, or the ID has a comment too.
-    let is_of_aws =
-        ["AKIA", "ASIA"].iter().any(|start| id.trim_start_matches(['"', '\'']).starts_with(start));
-    if is_of_aws || without_comment(id) != id {
-        secret = without_comment(secret);
-    }
-    if secret.contains(char::REPLACEMENT_CHARACTER) {
-        return Err(fault(profile, "has a secret key that is not UTF-8: save the file as UTF-8"));
-    }
-    if id.is_empty() {
-        return Err(fault(profile, "has an empty aws_access_key_id"));
-    }
-    if secret.is_empty() {
-        return Err(fault(profile, "has no aws_secret_access_key for its aws_access_key_id"));
-    }
     let token = profile.get_in(file, "aws_security_token");
     let token = token.or(profile.get_in(file, "aws_session_token"));
+    let keys = written_keys(id, profile.get_in(file, "aws_secret_access_key"), token);
+    keys.map(Some).map_err(|problem| fault(profile, problem))
+}
 
-    // Keys that AWS issues have no quotes, but those of other servers may.
-    let id = without_comment(id);
-    let unquoted = |text: &str| if is_of_aws { without_quotes(text) } else { text }.to_owned();
-    Ok(Some(aws::Credential {
-        access_key_id: unquoted(id),
-        secret_access_key: unquoted(secret),
-        session_token: token.map(without_comment).map(unquoted),
-        expires_in: None,
-    }))
+/// Removes the comments and quotes from keys in a file. The error says what the file has or lacks.
+///
+/// On some servers the secret is a password, which may contain ` #` or quotes. So we need another
+/// sign that those are syntax: AWS issued the key, or the ID is written in the same way.
+fn written_keys(
+    written_id: &str,
+    secret: Option<&str>,
+    token: Option<&str>,
+) -> std::result::Result<aws::Credential, &'static str> {
+    let is_quoted = |text: &str| text.starts_with(QUOTES) && text.ends_with(QUOTES);
+    let id = without_quotes(without_comment(written_id));
+    let is_of_aws = id.starts_with("AKIA") || id.starts_with("ASIA");
+
+    let mut secret = secret.unwrap_or_default();
+    let has_comment = without_comment(written_id) != written_id;
+    if is_of_aws || has_comment || is_quoted(without_comment(secret)) {
+        secret = without_comment(secret);
+    }
+    if (is_of_aws || is_quoted(without_comment(written_id))) && without_quotes(secret) != secret {
+        secret = without_quotes(secret);
+    } else if is_quoted(secret) {
+        return Err("has quotes around its secret key: remove them");
+    }
+
+    if id.is_empty() {
+        Err("has an empty aws_access_key_id")
+    } else if id.contains(QUOTES) {
+        Err("has quotes in its access key ID: remove them")
+    } else if secret.is_empty() {
+        Err("has no aws_secret_access_key for its aws_access_key_id")
+    } else if secret.contains(char::REPLACEMENT_CHARACTER) {
+        Err("has a secret key that is not UTF-8: save the file as UTF-8")
+    } else {
+        Ok(aws::Credential {
+            access_key_id: id.to_owned(),
+            secret_access_key: secret.to_owned(),
+            session_token: token.map(|token| without_quotes(without_comment(token)).to_owned()),
+            expires_in: None,
+        })
+    }
 }
 
 fn fault(profile: &Profile, fault: &str) -> Error {
@@ -594,16 +629,6 @@ fn fault(profile: &Profile, fault: &str) -> Error {
 fn disappeared(profile: &Profile, source: SourceKind) -> Error {
     let what = source.in_profile().unwrap_or("settings");
     fault(profile, &format!("no longer has its {what}: {RESTART_ADVICE}"))
-}
-
-/// The error for an authentication method that needs user interaction or the AWS CLI itself.
-fn unsupported(profile: &Profile, key: &str) -> Error {
-    let way_out = format!(
-        "has {key}, which leaselock does not support: use another profile with `credential_process \
-         = aws configure export-credentials --profile {}`",
-        proto::types::text::quoted(profile.name())
-    );
-    fault(profile, &way_out)
 }
 
 /// Builds the environment for `reqsign`. It's configured only through environment variables, so we

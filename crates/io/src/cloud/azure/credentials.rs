@@ -1,7 +1,4 @@
-//! Fetches access tokens from the Azure CLI (`az`), or for a workload identity.
-//!
-//! `object_store` can run `az` too, but it would pass the process's environment variables instead
-//! of the store's, and would block the thread that renews leases until the command exits.
+//! Fetches access tokens from the Azure CLI (`az`), or for a workload identity or a certificate.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,16 +7,24 @@ use std::time::{Duration, UNIX_EPOCH};
 use async_trait::async_trait;
 use object_store::azure::authority_hosts::AZURE_PUBLIC_CLOUD;
 use object_store::azure::{AzureConfigKey, AzureCredential};
+use reqsign_azure_storage::{
+    ClientCertificateCredentialProvider, Credential, WorkloadIdentityCredentialProvider,
+};
 use serde::Deserialize;
 
 use crate::cloud::credentials::client::CredentialConnector;
 use crate::cloud::credentials::diagnosis::Diagnosis;
-use crate::cloud::credentials::oauth::TokenEndpoint;
+use crate::cloud::credentials::token_providers::{TokenProviders, bearer};
 use crate::cloud::credentials::{Expiry, Fetched, Source, checked_token, program, secret_file};
-use crate::cloud::settings::Settings;
+use crate::cloud::settings::{Settings, means_on};
 use crate::config::credentials::RefreshReason;
-use crate::runtime::clock::Clock;
 use crate::runtime::variables::Variables;
+
+/// The store option for a service principal's certificate, which `object_store` doesn't know.
+pub(super) const CERTIFICATE_OPTION: &str = "azure_client_certificate_path";
+const CERTIFICATE_VARIABLE: &str = "AZURE_CLIENT_CERTIFICATE_PATH";
+const CERTIFICATE_HELP: &str =
+    "it must be in PEM format, so convert a .pfx file with `openssl pkcs12 -nodes`";
 
 const TOKEN_FILE: &str = "azure_federated_token_file";
 const WORKLOAD_IDENTITY: &[&str] =
@@ -45,6 +50,18 @@ const SCOPE: &str = "https://storage.azure.com/.default";
 
 const ARGUMENTS: [&str; 6] = ["account", "get-access-token", "--output", "json", "--scope", SCOPE];
 
+/// Returns the URL of Microsoft Entra. As in Azure's libraries, its scheme is optional.
+pub(super) fn authority(settings: &Settings<AzureConfigKey>) -> String {
+    let host = settings.get(AzureConfigKey::AuthorityHost.as_ref()).unwrap_or(AZURE_PUBLIC_CLOUD);
+    // Kubernetes's webhook sets the authority with a trailing slash.
+    let host = host.trim_end_matches('/');
+    if host.contains("://") { host.to_owned() } else { format!("https://{host}") }
+}
+
+/// Runs `az`, because neither library's provider fits. `object_store`'s would pass the process's
+/// environment variables instead of the store's, and block the thread that renews leases.
+/// `reqsign`'s drops the reason that `az` gives for a failure, and reads an older version's local
+/// time as UTC.
 pub(super) struct AzureCommand {
     variables: Variables,
 }
@@ -99,60 +116,102 @@ impl Source<AzureCredential> for AzureCommand {
     }
 }
 
-/// Exchanges a token that another platform, such as Kubernetes, keeps in a file.
-pub(super) struct WorkloadIdentity {
-    client_id: String,
-    token_file: PathBuf,
-    /// The setting that names `token_file`.
+/// An application that proves its identity to Microsoft Entra with the content of a file.
+pub(super) struct Application {
+    proof: Proof,
+    file: PathBuf,
+    /// The setting that names `file`.
     origin: String,
-    endpoint: TokenEndpoint,
+    client_id: Option<String>,
+    tenant_id: Option<String>,
+    authority: String,
+    providers: TokenProviders,
 }
 
-impl WorkloadIdentity {
-    /// Returns `None` if the settings select a different authentication method, or are incomplete.
+enum Proof {
+    /// A token that another platform, such as Kubernetes, has issued.
+    WorkloadIdentity,
+    /// A certificate and its private key.
+    Certificate { sends_chain: bool },
+}
+
+impl Application {
+    /// Returns `None` if the settings select a different authentication method. `certificate` is
+    /// the value of [`CERTIFICATE_OPTION`].
     pub(super) fn if_chosen(
         settings: &Settings<AzureConfigKey>,
+        certificate: Option<String>,
         diagnosis: &Diagnosis,
         connector: &CredentialConnector,
-        clock: &Arc<dyn Clock>,
     ) -> Option<Self> {
-        let is_chosen = match settings.get("azure_credential_type").unwrap_or("auto") {
-            "auto" => strongest_login(settings) == Some(WORKLOAD_IDENTITY),
-            named => named == "workload_identity",
+        let variables = settings.variables();
+        let named = settings.get("azure_credential_type").unwrap_or("auto");
+        let (proof, file, origin) = match (named, strongest_login(settings)) {
+            ("workload_identity", _) | ("auto", Some(WORKLOAD_IDENTITY)) => {
+                (Proof::WorkloadIdentity, settings.get(TOKEN_FILE)?, diagnosis.origin(TOKEN_FILE))
+            }
+            ("auto", None) => {
+                let file = certificate.as_deref().or(variables.get(CERTIFICATE_VARIABLE))?;
+                let origin =
+                    certificate.as_ref().map_or(CERTIFICATE_VARIABLE, |_| CERTIFICATE_OPTION);
+                let chain = variables.get("AZURE_CLIENT_SEND_CERTIFICATE_CHAIN");
+                let proof = Proof::Certificate { sends_chain: chain.is_some_and(means_on) };
+                (proof, file, origin.to_owned())
+            }
+            _ => return None,
         };
-        if !is_chosen {
+        // An empty option cancels the variable.
+        if file.is_empty() {
             return None;
         }
-        let authority = settings.get(AzureConfigKey::AuthorityHost.as_ref());
-        // Kubernetes's webhook sets the authority with a trailing slash.
-        let authority = authority.unwrap_or(AZURE_PUBLIC_CLOUD).trim_end_matches('/');
-        let tenant = settings.get("azure_storage_tenant_id")?;
-        let url = format!("{authority}/{tenant}/oauth2/v2.0/token");
         Some(Self {
-            client_id: settings.get("azure_storage_client_id")?.to_owned(),
-            token_file: settings.get(TOKEN_FILE)?.into(),
-            origin: diagnosis.origin(TOKEN_FILE),
-            endpoint: TokenEndpoint::new(url, settings, connector, clock),
+            proof,
+            file: file.into(),
+            origin,
+            client_id: settings.get("azure_storage_client_id").map(str::to_owned),
+            tenant_id: settings.get("azure_storage_tenant_id").map(str::to_owned),
+            authority: authority(settings),
+            providers: TokenProviders::new(connector, settings),
         })
     }
 }
 
 #[async_trait]
-impl Source<AzureCredential> for WorkloadIdentity {
+impl Source<AzureCredential> for Application {
     async fn fetch(&self, _: RefreshReason) -> Result<Fetched<AzureCredential>, String> {
-        let text = secret_file::read(&self.token_file, &self.origin)?;
-        if text.trim().is_empty() {
-            return Err(format!("the file {} has no token", self.token_file.display()));
+        let (Some(client_id), Some(tenant_id)) = (&self.client_id, &self.tenant_id) else {
+            return Err(format!("{} also needs AZURE_CLIENT_ID and AZURE_TENANT_ID", self.origin));
+        };
+        // The providers would skip a file that they can't read, or quote a key given as its path.
+        let text = secret_file::read(&self.file, &self.origin);
+        let found = match self.proof {
+            Proof::WorkloadIdentity => {
+                let provider = WorkloadIdentityCredentialProvider::new()
+                    .with_authority_host(&self.authority)
+                    .with_tenant_id(tenant_id)
+                    .with_client_id(client_id)
+                    .with_subject_token(text?.trim());
+                self.providers.ask(provider).await
+            }
+            Proof::Certificate { sends_chain } => {
+                text.map_err(|fault| format!("{fault}; {CERTIFICATE_HELP}"))?;
+                let provider = ClientCertificateCredentialProvider::new()
+                    .with_authority_host(&self.authority)
+                    .with_tenant_id(tenant_id)
+                    .with_client_id(client_id)
+                    .with_certificate_path(&self.file.to_string_lossy())
+                    .with_send_certificate_chain(sends_chain);
+                self.providers.ask(provider).await
+            }
+        };
+        match found
+            .map_err(|fault| format!("{} from {}: {fault}", self.file.display(), self.origin))?
+        {
+            Credential::BearerToken { token, expires_in } => {
+                bearer(&token, expires_in, AzureCredential::BearerToken)
+            }
+            _ => Err("no bearer token was issued".to_owned()),
         }
-        let form = [
-            ("client_id", self.client_id.as_str()),
-            ("client_assertion_type", "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"),
-            ("client_assertion", text.trim()),
-            ("scope", SCOPE),
-            ("grant_type", "client_credentials"),
-        ];
-        let (token, expiry) = self.endpoint.request(&form).await?;
-        Ok(Fetched { credentials: Arc::new(AzureCredential::BearerToken(token)), expiry })
     }
 }
 

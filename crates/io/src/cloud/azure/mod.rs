@@ -2,8 +2,8 @@
 //!
 //! The entry point is [`open`], which also selects the credential source.
 //!
-//! - [`credentials`] fetches tokens from the Azure CLI and for a workload identity. All other
-//!   sources are left to `object_store`.
+//! - [`credentials`] fetches tokens from the Azure CLI, and for a workload identity or a
+//!   certificate. All other sources are left to `object_store`.
 //! - [`location`] resolves the account and the container.
 //! - [`connection_string`] converts a connection string into settings.
 
@@ -19,7 +19,7 @@ use url::Url;
 
 use crate::backend::{Backend, BucketListing, OpenedStore};
 use crate::cloud::azure::connection_string::{CREDENTIAL_SETTINGS, EMULATOR};
-use crate::cloud::azure::credentials::{AzureCommand, WorkloadIdentity};
+use crate::cloud::azure::credentials::{Application, AzureCommand, CERTIFICATE_OPTION, authority};
 use crate::cloud::azure::location::{EMULATOR_ACCOUNT, EMULATOR_URL, EMULATOR_VARIABLE, ENDPOINT};
 use crate::cloud::build::{build_store, configured_builder, finish};
 use crate::cloud::credentials::Source;
@@ -38,7 +38,7 @@ const VARIABLES: ProviderVariables = ProviderVariables {
         ("AZURE_STORAGE_KEY", "azure_storage_account_key"),
         ("IDENTITY_ENDPOINT", "azure_msi_endpoint"),
     ],
-    without_option: &[EMULATOR_VARIABLE, "IDENTITY_HEADER"],
+    without_option: &["AZURE_CLIENT_SEND_CERTIFICATE_CHAIN", EMULATOR_VARIABLE, "IDENTITY_HEADER"],
     is_trusted: |variable, value| match variable {
         // See `add_generic_endpoint`.
         "AZURE_ENDPOINT" => false,
@@ -54,8 +54,8 @@ const VARIABLES: ProviderVariables = ProviderVariables {
 const CREDENTIAL_HELP: &str = "set AZURE_STORAGE_CONNECTION_STRING, or \
      AZURE_STORAGE_ACCOUNT_NAME and one of AZURE_STORAGE_ACCOUNT_KEY, AZURE_STORAGE_SAS_TOKEN, \
      AZURE_CLIENT_ID with its secret and tenant, or AZURE_USE_AZURE_CLI=true after `az login`; \
-     leaselock also supports a workload identity, and the managed identity of a virtual machine or \
-     of App Service";
+     leaselock also supports a certificate, a workload identity, and the managed identity of a \
+     virtual machine or of App Service";
 
 /// The well-known key for [`EMULATOR_ACCOUNT`], published by Microsoft.
 const EMULATOR_KEY: &str =
@@ -66,8 +66,10 @@ const EMULATOR_KEY: &str =
 /// # Errors
 /// Fails if the URL or a setting is invalid, or if they're ambiguous about the location.
 pub fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
+    let certificate = take_option(&mut options.store_options, &[CERTIFICATE_OPTION]);
     let settings = load(url, options)?;
     let builder = configured_builder!(MicrosoftAzureBuilder, settings);
+    let builder = builder.with_authority_host(authority(&settings));
     let (mut builder, address, container) = location::locate(url, builder, &settings)?;
 
     // Credentials aren't fetched until the first request, so missing credentials usually don't
@@ -84,10 +86,10 @@ pub fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
         builder = for_emulator(builder, &settings);
     } else if let Some(command) = AzureCommand::if_chosen(&settings) {
         source = Some(Box::new(command));
-    } else if let Some(identity) =
-        WorkloadIdentity::if_chosen(&settings, &diagnosis, &connector, &options.clock)
+    } else if let Some(application) =
+        Application::if_chosen(&settings, certificate, &diagnosis, &connector)
     {
-        source = Some(Box::new(identity));
+        source = Some(Box::new(application));
     }
     let built = build_store!(builder, options, source, connector, CREDENTIAL_HELP, diagnosis);
     let built = finish(built, &diagnosis, &settings)?;
@@ -115,6 +117,7 @@ pub fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
 /// # Errors
 /// Fails if a setting is invalid.
 pub fn endpoint(url: &Url, options: &mut OpenOptions) -> Result<Option<Endpoint>> {
+    take_option(&mut options.store_options, &[CERTIFICATE_OPTION]);
     let settings = load(url, options)?;
     if !settings.is_on(EMULATOR) {
         return Ok(settings.first(&[ENDPOINT]).map(described));

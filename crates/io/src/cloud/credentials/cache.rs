@@ -252,6 +252,7 @@ impl<C: PartialEq> Fetcher<C> {
         };
         Err(match outcome {
             Some(Outcome::Outage) => outage(reason),
+            Some(Outcome::PossibleUpdate) => outage(reason).with_hint(self.help),
             Some(Outcome::NotSent(error)) => error,
             Some(Outcome::Refused { explanation }) if !reason.contains(&explanation) => {
                 missing(format!("{reason}: {explanation}"))

@@ -14,8 +14,8 @@
 //! setting names it.
 //!
 //! Azure's metadata service returns 404 while it's being updated, but another cloud's service at
-//! the same address may always do so. So a 404 counts as an outage only if the service has issued a
-//! token before. Until then, we retry for a few seconds.
+//! the same address may always do so. So a 404 counts as an outage only for as long as an update
+//! takes, unless the service has issued a token before.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ use crate::cloud::http::clients::{HttpClients, Route};
 use crate::cloud::http::options::CONNECT_TIMEOUT;
 use crate::cloud::http::{body, quoted_secrets};
 use crate::platform::{CONNECTION_REFUSED, UNKNOWN_HOST};
-use crate::runtime::clock::{Clock, TimedOut, timeout};
+use crate::runtime::clock::{BootTime, Clock, TimedOut, timeout};
 use crate::runtime::log_queue::log_later;
 use crate::runtime::mutex::Mutex;
 use crate::runtime::variables::Variables;
@@ -56,15 +56,20 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// each retry. On Kubernetes, a pod may start before the agent that emulates its metadata service.
 const STARTUP_RETRIES: u32 = 8;
 const STARTUP_PAUSE: Duration = Duration::from_millis(500);
-/// How many times to retry a 404 from an Azure metadata service that hasn't issued a token yet, and
-/// the first pause, which doubles each time. Together the pauses are shorter than a request's usual
-/// timeout, so that even a single request can report that there are no credentials.
-const UPDATE_RETRIES: u32 = 5;
-const FIRST_UPDATE_PAUSE: Duration = Duration::from_millis(125);
+/// How long Azure's metadata service may return 404 during an update, as in `azure-identity`. With
+/// the cache's pause, it ends before a call without a timeout gives up on an outage.
+const LONGEST_UPDATE: Duration = Duration::from_secs(24);
 
-/// AWS STS error codes that indicate a transient failure, even though their status is 400.
-const TRANSIENT_CODES: [&str; 4] =
-    [">Throttling<", ">ThrottlingException<", ">RequestLimitExceeded<", ">IDPCommunicationError<"];
+/// Error codes of AWS STS and of OAuth that indicate a transient failure, whatever their status.
+const TRANSIENT_CODES: [&str; 7] = [
+    ">Throttling<",
+    ">ThrottlingException<",
+    ">RequestLimitExceeded<",
+    ">IDPCommunicationError<",
+    r#""internal_failure""#,
+    r#""server_error""#,
+    r#""temporarily_unavailable""#,
+];
 
 /// The header that is present on every request for an Azure managed identity.
 const AZURE_METADATA: &str = "metadata";
@@ -76,6 +81,8 @@ const IDENTITY_SECRET: &str = "x-identity-header";
 pub(super) enum Outcome {
     /// The service is slow, busy or not up yet, so a later request may succeed.
     Outage,
+    /// Either Azure's metadata service is being updated, or this host isn't on Azure.
+    PossibleUpdate,
     /// The service rejected the request with an explanation, which some sources omit from their
     /// errors.
     Refused { explanation: String },
@@ -107,30 +114,30 @@ struct Observations {
     /// Shared by all requests, so that a host with no metadata service only waits once.
     startup_retries: u32,
     azure_has_issued_token: bool,
-    /// Also shared by all requests.
-    update_retries: u32,
+    azure_first_404: Option<BootTime>,
 }
 
 impl Observations {
-    /// Counts a retry while the metadata service may be starting, and returns the pause before it.
-    /// Returns `None` if it's time to give up.
-    fn try_begin_startup_retry(&mut self) -> Option<Duration> {
+    /// Counts a retry while the metadata service may be starting. Returns `false` if it's time to
+    /// give up.
+    fn try_begin_startup_retry(&mut self) -> bool {
         if self.metadata_service_has_responded || self.startup_retries == STARTUP_RETRIES {
-            return None;
+            return false;
         }
         self.startup_retries += 1;
-        Some(STARTUP_PAUSE)
+        true
     }
 
-    /// Like [`Self::try_begin_startup_retry`], after a 404 from Azure's metadata service.
-    fn try_begin_update_retry(&mut self) -> Option<Duration> {
-        // The cache retries an outage itself.
-        if self.azure_has_issued_token || self.update_retries == UPDATE_RETRIES {
-            return None;
+    /// Records a 404 from Azure's metadata service, and returns what it means.
+    fn on_azure_404(&mut self, now: BootTime) -> Outcome {
+        let first = *self.azure_first_404.get_or_insert(now);
+        if self.azure_has_issued_token {
+            Outcome::Outage
+        } else if now.since(first) < LONGEST_UPDATE {
+            Outcome::PossibleUpdate
+        } else {
+            Outcome::Final
         }
-        let pause = FIRST_UPDATE_PAUSE * 2_u32.pow(self.update_retries);
-        self.update_retries += 1;
-        Some(pause)
     }
 }
 
@@ -182,23 +189,14 @@ impl HttpService for CredentialClient {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let CredentialConnector { clock, clients, observed, .. } = &self.connector;
         set_identity_secret(&mut request, clients.variables());
-        let is_azure = is_for_azure_metadata_service(&request);
         loop {
             let result = self.send(request.clone()).await;
-            let pause = match &result {
-                Ok(response) if response.status() == StatusCode::NOT_FOUND && is_azure => {
-                    observed.lock().try_begin_update_retry()
-                }
-                Err(error)
-                    if is_for_metadata_service(&request)
-                        && with_causes(error).contains(CONNECTION_REFUSED) =>
-                {
-                    observed.lock().try_begin_startup_retry()
-                }
-                _ => None,
-            };
-            let Some(pause) = pause else { return result };
-            clock.sleep_until(clock.now().boot.plus(pause)).await;
+            let may_be_starting = is_for_metadata_service(&request)
+                && result.as_ref().is_err_and(|it| with_causes(it).contains(CONNECTION_REFUSED));
+            if !may_be_starting || !observed.lock().try_begin_startup_retry() {
+                return result;
+            }
+            clock.sleep_until(clock.now().boot.plus(STARTUP_PAUSE)).await;
         }
     }
 }
@@ -227,10 +225,9 @@ impl CredentialClient {
         observed.metadata_service_has_responded |= is_metadata_service && result.is_ok();
         observed.azure_has_issued_token |=
             is_azure && result.as_ref().is_ok_and(|response| response.status().is_success());
-        let is_known_azure = is_azure && observed.azure_has_issued_token;
         observed.last_outcome = Some(match &result {
-            Ok(response) if response.status() == StatusCode::NOT_FOUND && is_known_azure => {
-                Outcome::Outage
+            Ok(response) if response.status() == StatusCode::NOT_FOUND && is_azure => {
+                observed.on_azure_404(self.connector.clock.now().boot)
             }
             Ok(response) => outcome_of(response.status(), response.body()),
             Err(error) if is_probe && is_silence(error) => Outcome::Silent,
@@ -247,9 +244,7 @@ impl CredentialClient {
         // The HTTP client doesn't send a URL's username and password to the service, but does write
         // them to its trace log.
         if request.uri().authority().is_some_and(|server| server.as_str().contains('@')) {
-            let message = "the endpoint of the credential service contains a username or password";
-            let hint = "remove them, because they are never sent";
-            return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(hint));
+            return Err(user_in_endpoint());
         }
         // Metadata services and container credential agents only support plain HTTP.
         if is_direct(request) {
@@ -344,6 +339,11 @@ impl CredentialClient {
     }
 }
 
+pub(in crate::cloud) fn user_in_endpoint() -> Error {
+    let message = "the endpoint of the credential service contains a username or password";
+    Error::new(ErrorKind::InvalidUrl, message).with_hint("remove them, because they are never sent")
+}
+
 /// Sends a request once and reads the whole response. Redacts secrets from an error response,
 /// because its body may end up in an error message.
 async fn exchange(client: &HttpClient, request: HttpRequest) -> Result<Response<Bytes>, HttpError> {
@@ -402,9 +402,11 @@ fn outcome_of(status: StatusCode, body: &[u8]) -> Outcome {
         return Outcome::Outage;
     }
 
-    // OAuth uses `error_description`, and Google's other services use `error.message`.
+    // OAuth uses `error_description`, or only a code in `error`. Google's other services use
+    // `error.message`.
     let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
-    match json["error_description"].as_str().or(json["error"]["message"].as_str()) {
+    let fields = [&json["error_description"], &json["error"], &json["error"]["message"]];
+    match fields.into_iter().find_map(serde_json::Value::as_str) {
         Some(explanation) => Outcome::Refused { explanation: explanation.to_owned() },
         None => Outcome::Final,
     }
@@ -447,7 +449,7 @@ mod tests {
     use object_store::client::HttpRequestBody;
 
     use super::*;
-    use crate::runtime::clock::{BootTime, ClockReading, WallTime};
+    use crate::runtime::clock::{ClockReading, WallTime};
 
     /// A clock that never advances. Startup pauses are counted and end immediately, and timeouts
     /// never fire.
@@ -482,6 +484,16 @@ mod tests {
             client.execute(request.body(HttpRequestBody::empty()).unwrap()).await.unwrap_err();
         }
         assert_eq!(*clock.pauses.lock(), STARTUP_RETRIES);
+    }
+
+    #[test]
+    fn update_of_azures_metadata_service_may_take_24_seconds_from_the_first_404() {
+        let at = |seconds| BootTime::new(Duration::from_secs(seconds));
+        let mut observed = Observations::default();
+
+        assert!(matches!(observed.on_azure_404(at(100)), Outcome::PossibleUpdate));
+        assert!(matches!(observed.on_azure_404(at(123)), Outcome::PossibleUpdate));
+        assert!(matches!(observed.on_azure_404(at(124)), Outcome::Final));
     }
 
     #[test]

@@ -2,11 +2,9 @@
 //!
 //! Credentials come from a [`Source`], of which there are three kinds:
 //!
-//! - Our own sources, in `credentials.rs` under `aws/`, `azure/` and `gcp/`. Some use `reqsign` to
-//!   support what `object_store` doesn't: the AWS config files and Google's federated logins. The
-//!   rest (Google's metadata service and the `az` command) replace `object_store` providers that
-//!   would read the process's environment variables instead of the store's. Those that use
-//!   [`oauth`] replace providers that wouldn't read their file through [`secret_file`].
+//! - Our own sources, in `credentials.rs` under `aws/`, `azure/` and `gcp/`. Most use `reqsign`,
+//!   either for a login that `object_store` lacks, or because its provider would read the process's
+//!   environment variables instead of the store's, or bypass [`secret_file`].
 //! - The application's own [`callback`].
 //! - For everything else, an `object_store` provider wrapped in a [`ProviderSource`].
 //!
@@ -23,15 +21,13 @@ pub(super) mod cache;
 mod callback;
 pub(super) mod client;
 pub(super) mod diagnosis;
-#[cfg(any(feature = "azure-base", feature = "gcp-base"))]
-pub(super) mod oauth;
 pub(super) mod program;
 pub(super) mod reauthenticate;
-#[cfg(any(feature = "aws-base", feature = "gcp-base"))]
 pub(super) mod reqsign;
-#[cfg(any(feature = "aws-base", feature = "gcp-base"))]
 pub(super) mod reqsign_errors;
 pub(super) mod secret_file;
+#[cfg(any(feature = "azure-base", feature = "gcp-base"))]
+pub(super) mod token_providers;
 
 use std::sync::Arc;
 
@@ -69,7 +65,7 @@ pub(super) struct Fetched<C> {
 
 /// When credentials expire.
 #[derive(Clone, Copy, Debug)]
-#[cfg_attr(not(any(feature = "aws-base", feature = "gcp-base")), allow(dead_code))]
+#[cfg_attr(not(feature = "aws-base"), allow(dead_code))]
 pub(super) enum Expiry {
     At(WallTime),
     /// The credentials don't expire, like static keys in a file. A login tool may still replace

@@ -1,28 +1,28 @@
-//! Provides the `reqsign` crate with file access, command execution, HTTP and hash functions.
+//! Provides the `reqsign` crate with file access, command execution, HTTP and cryptography.
 //!
-//! `reqsign` implements the formats and protocols for AWS and Google authentication, but does no
-//! I/O of its own.
+//! `reqsign` implements the formats and protocols of the clouds' logins, but does no I/O of its
+//! own.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::io::ErrorKind;
 
 // `aws_lc_rs` and `ring` have the same interface. Use whichever one TLS already needs.
 #[cfg(not(feature = "ring"))]
-use aws_lc_rs::{digest, hmac};
+use aws_lc_rs::{digest, hmac, rand, signature};
 use bytes::Bytes;
 use object_store::client::{HttpClient, HttpError};
 use reqsign_core::crypto::CryptoProvider;
-use reqsign_core::time::Timestamp;
 use reqsign_core::{CommandExecute, CommandOutput, Context, FileRead, HttpSend, StaticEnv};
 #[cfg(feature = "ring")]
-use ring::{digest, hmac};
+use ring::{digest, hmac, rand, signature};
+use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::PemObject;
 
 use crate::cloud::credentials::client::CredentialConnector;
-use crate::cloud::credentials::reqsign_errors::{explain, own_error};
-use crate::cloud::credentials::{Expiry, program, secret_file, service_client};
+use crate::cloud::credentials::reqsign_errors::own_error;
+use crate::cloud::credentials::{program, secret_file, service_client};
 use crate::cloud::settings::Settings;
 use crate::config::redact::shown_program;
-use crate::runtime::mutex::Mutex;
 use crate::runtime::variables::Variables;
 
 /// Creates the context that `reqsign` runs in. `reqsign` itself sees `shown` as its environment.
@@ -47,11 +47,7 @@ pub(in crate::cloud) fn environment(variables: &Variables) -> HashMap<String, St
     names.filter_map(|name| Some((name.to_owned(), variables.get(name)?.to_owned()))).collect()
 }
 
-pub(in crate::cloud) fn expiry(end: Option<Timestamp>) -> Expiry {
-    end.map_or(Expiry::Never, |end| Expiry::At(end.as_system_time().into()))
-}
-
-/// Provides this host's files and hash functions.
+/// Provides this host's files and cryptography.
 #[derive(Debug)]
 struct System;
 
@@ -86,6 +82,8 @@ impl CommandExecute for Programs {
             let mut message = format!("the credential process {shown:?} cannot run: {error}");
             if program.split_once('=').is_some_and(|(name, _)| !name.contains(['/', ' '])) {
                 message += "; to set an environment variable, write `env` before it";
+            } else if error.kind() == ErrorKind::NotFound && !program.contains('/') {
+                message += "; is it on PATH?";
             }
             own_error(message, None)
         })?;
@@ -97,8 +95,6 @@ impl CommandExecute for Programs {
 #[derive(Clone, Debug)]
 pub(in crate::cloud) struct Http {
     client: HttpClient,
-    /// Why the latest request of any clone got no response.
-    failure: Arc<Mutex<Option<String>>>,
 }
 
 impl Http {
@@ -106,14 +102,7 @@ impl Http {
         connector: &CredentialConnector,
         settings: &Settings<K>,
     ) -> Self {
-        Self { client: service_client(connector, settings), failure: Arc::default() }
-    }
-
-    /// Returns why the latest request got no response, if that's what happened. Google's providers
-    /// replace our error with one that names neither the host nor the cause.
-    #[cfg(feature = "gcp-base")]
-    pub(in crate::cloud) fn take_failure(&self) -> Option<String> {
-        self.failure.lock().take()
+        Self { client: service_client(connector, settings) }
     }
 }
 
@@ -125,13 +114,10 @@ impl HttpSend for Http {
         &self,
         request: http::Request<Bytes>,
     ) -> reqsign_core::Result<http::Response<Bytes>> {
-        *self.failure.lock() = None;
         let host = request.uri().host().unwrap_or_default().to_owned();
         let failed = |error: HttpError| {
             let message = format!("no response from the credential service {host}");
-            let error = own_error(message, Some(error.into()));
-            *self.failure.lock() = Some(explain(&error));
-            error
+            own_error(message, Some(error.into()))
         };
 
         let response = self.client.execute(request.map(Into::into)).await.map_err(failed)?;
@@ -140,7 +126,7 @@ impl HttpSend for Http {
     }
 }
 
-/// Hash functions for signatures, and for the names of SSO cache files.
+/// Cryptography for signatures, and for the names of SSO cache files.
 impl CryptoProvider for System {
     fn sha1(&self, input: &[u8]) -> reqsign_core::Result<[u8; 20]> {
         to_array(digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, input).as_ref())
@@ -158,6 +144,32 @@ impl CryptoProvider for System {
     fn hmac_sha256(&self, key: &[u8], input: &[u8]) -> reqsign_core::Result<[u8; 32]> {
         to_array(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), input).as_ref())
     }
+
+    fn rsa_pkcs1v15_sha256_sign(&self, pem: &[u8], input: &[u8]) -> reqsign_core::Result<Vec<u8>> {
+        rsa_signature(&signature::RSA_PKCS1_SHA256, pem, input)
+    }
+
+    fn rsa_pss_sha256_sign(&self, pem: &[u8], input: &[u8]) -> reqsign_core::Result<Vec<u8>> {
+        rsa_signature(&signature::RSA_PSS_SHA256, pem, input)
+    }
+}
+
+/// Signs `input` with the private key in `pem`. Discards the parsers' errors, which quote the key.
+fn rsa_signature(
+    padding: &'static dyn signature::RsaEncoding,
+    pem: &[u8],
+    input: &[u8],
+) -> reqsign_core::Result<Vec<u8>> {
+    let invalid = || own_error("its private key is not a usable RSA key".to_owned(), None);
+    let key = match PrivateKeyDer::from_pem_slice(pem).map_err(|_| invalid())? {
+        PrivateKeyDer::Pkcs8(der) => signature::RsaKeyPair::from_pkcs8(der.secret_pkcs8_der()),
+        other => signature::RsaKeyPair::from_der(other.secret_der()),
+    };
+    let key = key.map_err(|_| invalid())?;
+    #[allow(deprecated, reason = "`aws_lc_rs` lacks the method that `ring` prefers")]
+    let mut signed = vec![0; key.public_modulus_len()];
+    key.sign(padding, &rand::SystemRandom::new(), input, &mut signed).map_err(|_| invalid())?;
+    Ok(signed)
 }
 
 /// Converts a digest to the array that `reqsign` expects. Each algorithm has a fixed output length,

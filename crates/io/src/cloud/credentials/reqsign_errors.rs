@@ -43,11 +43,17 @@ const EXPLANATIONS: &[(&str, &str)] = &[
     ("failed to fetch SSO credentials", "no response from the SSO portal"),
     ("SSO token refresh", "the SSO service did not refresh the token"),
     ("HOME directory not found", "HOME is not set"),
+    // Azure
+    ("subject token is empty", "it has no token"),
+    ("PEM does not contain a certificate", "it has no certificate in PEM format"),
+    ("PEM does not contain a private key", "it has no unencrypted RSA key in PEM format"),
+    ("Failed to parse PEM", "it is not in PEM format"),
+    ("Entra token endpoint", "AZURE_AUTHORITY_HOST and AZURE_TENANT_ID do not form a valid URL"),
     // Google
+    ("invalid Google VM metadata host", "its address is not a host name with an optional port"),
     ("failed to parse credential file", "it is not a Google credentials file"),
     ("ALLOW_EXECUTABLES", "to run its executable, set GOOGLE_EXTERNAL_ACCOUNT_ALLOW_EXECUTABLES=1"),
     ("executable credential source timed out", "its executable timed out"),
-    ("could not execute external account", "its executable cannot run: is sh on PATH?"),
     ("reported failure", "its executable reported a failure: run it to see why"),
     ("executable response", "the output of its executable is expired or invalid"),
     ("credential_source", "its credential_source is incomplete or invalid"),
@@ -57,17 +63,12 @@ const EXPLANATIONS: &[(&str, &str)] = &[
     ("invalid UTF-8", "the subject token from its credential_source is not UTF-8"),
     ("OIDC token loaded from", "the subject token from its credential_source is empty"),
     ("subject-token request header", "a header in its credential_source is invalid"),
-    ("subject-token request failed", "the URL in its credential_source returned no token"),
-    ("STS token exchange failed", "Google's STS refused the token exchange"),
     ("workforce_pool_user_project", "only a workforce pool can have a workforce_pool_user_project"),
-    ("OAuth token exchange", "Google refused its source_credentials: log in again"),
-    ("does not support RSA", "impersonation from a service account's key is not supported"),
     ("service_account_impersonation", "its settings for impersonation are invalid"),
     ("impersonat", "the service account cannot be impersonated"),
-    ("generateAccessToken request failed", "no response from the IAM Credentials service"),
     ("IAM Credentials", "the IAM Credentials service returned no token"),
     ("AWS ", "the AWS credentials or region for its credential_source cannot be obtained"),
-    // Both
+    // All clouds
     ("failed to build", "an address or a header for the request is invalid"),
     ("failed to parse", "the credential service's response cannot be parsed"),
 ];

@@ -7,32 +7,28 @@
 //!
 //! On Google Cloud hosts, the *metadata service* issues tokens for the host's service account.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use async_trait::async_trait;
-use bytes::Bytes;
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder, GoogleConfigKey};
 use proto::types::error::{Error, ErrorKind};
-use reqsign_core::{Context, HttpSend, ProvideCredential};
-use reqsign_google::{Credential, FileCredentialProvider};
-use serde::{Deserialize, Serialize};
-
-use crate::cloud::credentials::client::CredentialConnector;
-use crate::cloud::credentials::diagnosis::{Diagnosis, json_fault};
-use crate::cloud::credentials::oauth::TokenEndpoint;
-use crate::cloud::credentials::reqsign::{self, Http};
-use crate::cloud::credentials::reqsign_errors::explain;
-use crate::cloud::credentials::{
-    Expiry, Fetched, ProviderSource, Source, checked_token, secret_file,
+use reqsign_google::{
+    AuthorizedUserCredentialProvider, Credential, FileCredentialProvider, OAuth2Credentials,
+    ServiceAccountImpersonationCredentialProvider, ServiceAccountImpersonationGrant,
+    VmMetadataCredentialProvider,
 };
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::cloud::credentials::client::{CredentialConnector, user_in_endpoint};
+use crate::cloud::credentials::diagnosis::{Diagnosis, json_fault};
+use crate::cloud::credentials::token_providers::{TokenProviders, bearer};
+use crate::cloud::credentials::{Fetched, ProviderSource, Source, secret_file};
+use crate::cloud::gcp::workforce::WorkforceUser;
 use crate::cloud::settings::Settings;
 use crate::config::credentials::RefreshReason;
-use crate::runtime::clock::Clock;
 use crate::runtime::mutex::Mutex;
 
-/// Where a user's refresh token is exchanged for an access token.
-const USER_TOKEN_URL: &str = "https://accounts.google.com/o/oauth2/token";
+/// The OAuth scope that leaves it to IAM what a token may do.
+const SCOPE: &str = "https://www.googleapis.com/auth/cloud-platform";
 
 /// The metadata service's host name, then its IP address as a fallback if the name doesn't resolve.
 const USUAL_METADATA_HOSTS: [&str; 2] = ["metadata.google.internal", "169.254.169.254"];
@@ -40,8 +36,34 @@ const USUAL_METADATA_HOSTS: [&str; 2] = ["metadata.google.internal", "169.254.16
 /// Returns the server named in a service account key, if any. An invalid key is left for the
 /// builder to report.
 pub(super) fn base_url_in(key: &str) -> Option<String> {
-    let key: serde_json::Value = serde_json::from_str(key).ok()?;
+    let key: Value = serde_json::from_str(key).ok()?;
     key.get("gcs_base_url")?.as_str().map(str::to_owned)
+}
+
+/// Rejects a *universe* other than Google's public cloud, such as a sovereign cloud, unless its
+/// server is named too. `credentials` is the JSON from `origin`, and may be empty or invalid.
+pub(super) fn check_universe(
+    credentials: &str,
+    origin: &str,
+    settings: &Settings<GoogleConfigKey>,
+) -> Result<(), Error> {
+    const VARIABLE: &str = "GOOGLE_CLOUD_UNIVERSE_DOMAIN";
+    if settings.contains("google_base_url") || base_url_in(credentials).is_some() {
+        return Ok(());
+    }
+    let json: Value = serde_json::from_str(credentials).unwrap_or_default();
+    for (origin, domain) in [
+        (VARIABLE, settings.variables().get(VARIABLE)),
+        (origin, json["universe_domain"].as_str()),
+        (origin, json["source_credentials"]["universe_domain"].as_str()),
+    ] {
+        if !matches!(domain, None | Some("" | "googleapis.com")) {
+            let message = format!("{origin} has a universe_domain other than googleapis.com");
+            let hint = "set GOOGLE_BASE_URL to that universe's server, https://storage.DOMAIN";
+            return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(hint));
+        }
+    }
+    Ok(())
 }
 
 /// A file with a service account key or other credentials.
@@ -53,28 +75,35 @@ pub(super) struct CredentialFile {
 }
 
 /// The content of an application default credentials file.
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub(super) enum Login {
     ServiceAccount(Key),
-    AuthorizedUser(User),
+    AuthorizedUser(OAuth2Credentials),
+    ExternalAccountAuthorizedUser(WorkforceUser),
     ExternalAccount {},
-    ImpersonatedServiceAccount {},
+    ImpersonatedServiceAccount(Impersonation),
+}
+
+/// `reqsign` reads such a file by itself, unless it starts from a workforce user.
+#[derive(Clone, Deserialize)]
+#[serde(untagged)]
+pub(super) enum Impersonation {
+    ByWorkforceUser {
+        source_credentials: WorkforceUser,
+        service_account_impersonation_url: String,
+        #[serde(default)]
+        delegates: Vec<String>,
+    },
+    Other {},
 }
 
 /// The fields of a service account key that count in application default credentials.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub(super) struct Key {
     private_key: String,
     private_key_id: String,
     client_email: String,
-}
-
-#[derive(Clone, Deserialize)]
-pub(super) struct User {
-    client_id: String,
-    client_secret: String,
-    refresh_token: String,
 }
 
 impl CredentialFile {
@@ -131,88 +160,60 @@ pub(super) fn key_source(
     ProviderSource::built_in(make, diagnosis.clone()).map_err(|error| diagnosis.explain(&error))
 }
 
-/// Fetches tokens for the user who ran `gcloud auth application-default login`.
-pub(super) struct UserLogin {
+/// Fetches tokens with application default credentials other than a key.
+pub(super) struct FileLogin {
     file: CredentialFile,
-    user: Mutex<User>,
-    endpoint: TokenEndpoint,
+    /// The file's text when we last read it, and the login in it.
+    latest: Mutex<(String, Login)>,
+    providers: TokenProviders,
 }
 
-impl UserLogin {
+impl FileLogin {
     pub(super) fn new(
         file: CredentialFile,
-        user: User,
         settings: &Settings<GoogleConfigKey>,
         connector: &CredentialConnector,
-        clock: &Arc<dyn Clock>,
-    ) -> Self {
-        let endpoint = TokenEndpoint::new(USER_TOKEN_URL.to_owned(), settings, connector, clock);
-        Self { file, user: Mutex::new(user), endpoint }
+    ) -> Result<Self, Error> {
+        let latest = Mutex::new((file.text()?, file.login()?));
+        Ok(Self { file, latest, providers: TokenProviders::new(connector, settings) })
     }
-}
 
-#[async_trait]
-impl Source<GcpCredential> for UserLogin {
-    async fn fetch(&self, refresh_reason: RefreshReason) -> Result<Fetched<GcpCredential>, String> {
-        // The user may have logged in again.
-        if refresh_reason == RefreshReason::Refused {
-            match self.file.login().map_err(|error| error.to_string())? {
-                Login::AuthorizedUser(user) => *self.user.lock() = user,
-                _ => return Err(self.file.changed_type().to_string()),
-            }
+    /// Picks up a new login. An unchanged one is kept, as it may have a newer refresh token.
+    fn reread(&self) -> Result<(), Error> {
+        let text = self.file.text()?;
+        if text != self.latest.lock().0 {
+            *self.latest.lock() = (text, self.file.login()?);
         }
-        let user = self.user.lock().clone();
-        let form = [
-            ("grant_type", "refresh_token"),
-            ("client_id", user.client_id.as_str()),
-            ("client_secret", user.client_secret.as_str()),
-            ("refresh_token", user.refresh_token.as_str()),
-        ];
-        let (bearer, expiry) = self.endpoint.request(&form).await?;
-        Ok(Fetched { credentials: Arc::new(GcpCredential { bearer }), expiry })
-    }
-}
-
-/// A token exchange described by a credential file.
-pub(super) struct TokenExchange {
-    path: String,
-    context: Context,
-    http: Http,
-}
-
-impl TokenExchange {
-    pub(super) fn new(
-        file: CredentialFile,
-        settings: &Settings<GoogleConfigKey>,
-        connector: &CredentialConnector,
-    ) -> Self {
-        let variables = settings.variables();
-        let http = Http::new(connector, settings);
-        let context = reqsign::context(variables, reqsign::environment(variables), http.clone());
-        Self { path: file.path, context, http }
+        Ok(())
     }
 }
 
 #[async_trait]
-impl Source<GcpCredential> for TokenExchange {
-    async fn fetch(&self, _: RefreshReason) -> Result<Fetched<GcpCredential>, String> {
-        let path = &self.path;
-        let found = FileCredentialProvider::new(path).provide_credential(&self.context).await;
-        let failure = self.http.take_failure();
-        let found = found
-            .map_err(|error| format!("{path}: {}", failure.unwrap_or_else(|| explain(&error))))?;
-
-        // The file is reread on every fetch, so it may have been replaced by a key file.
-        let Some(token) = found.as_ref().and_then(Credential::token) else {
-            return Err(format!(
-                "{path} now holds a different type of credentials: open the store again"
-            ));
+impl Source<GcpCredential> for FileLogin {
+    async fn fetch(&self, refresh_reason: RefreshReason) -> Result<Fetched<GcpCredential>, String> {
+        if refresh_reason == RefreshReason::Refused {
+            self.reread().map_err(|error| error.to_string())?;
+        }
+        let (path, providers) = (&self.file.path, &self.providers);
+        let (_, login) = self.latest.lock().clone();
+        let found = match login {
+            Login::AuthorizedUser(user) => {
+                providers.ask(AuthorizedUserCredentialProvider::new(user)).await
+            }
+            Login::ExternalAccountAuthorizedUser(user) => providers.ask(user).await,
+            Login::ImpersonatedServiceAccount(Impersonation::ByWorkforceUser {
+                source_credentials: user,
+                service_account_impersonation_url: url,
+                delegates,
+            }) => {
+                let grant = grant_for(&url, &delegates).ok_or(format!(
+                    "{path}: its service_account_impersonation_url is not Google's"
+                ))?;
+                providers.ask(ServiceAccountImpersonationCredentialProvider::new(user, grant)).await
+            }
+            _ => providers.ask(FileCredentialProvider::new(path)).await,
         };
-        let bearer = checked_token(token.access_token().to_owned())?;
-        Ok(Fetched {
-            credentials: Arc::new(GcpCredential { bearer }),
-            expiry: reqsign::expiry(token.expires_at()),
-        })
+        token_in(&found.map_err(|fault| format!("{path}: {fault}"))?)
     }
 }
 
@@ -220,63 +221,58 @@ impl Source<GcpCredential> for TokenExchange {
 pub(super) struct MetadataService {
     /// The hosts from the environment variables, or [`USUAL_METADATA_HOSTS`] if none are set.
     hosts: Vec<String>,
-    http: Http,
-    clock: Arc<dyn Clock>,
-}
-
-#[derive(Deserialize)]
-struct IssuedToken {
-    access_token: String,
-    /// The token's remaining lifetime in seconds.
-    expires_in: u32,
+    providers: TokenProviders,
 }
 
 impl MetadataService {
+    /// # Errors
+    /// Fails if a host has a username or password.
     pub(super) fn new(
         settings: &Settings<GoogleConfigKey>,
         connector: &CredentialConnector,
-        clock: &Arc<dyn Clock>,
-    ) -> Self {
+    ) -> Result<Self, Error> {
         let variables = settings.variables();
         let name = variables.get("GCE_METADATA_HOST").or(variables.get("GCE_METADATA_ROOT"));
         let address = variables.get("GCE_METADATA_IP");
         let mut hosts: Vec<String> = name.into_iter().chain(address).map(str::to_owned).collect();
         if hosts.is_empty() {
             hosts = USUAL_METADATA_HOSTS.map(str::to_owned).into();
+        } else if hosts.iter().any(|host| host.contains('@')) {
+            return Err(user_in_endpoint());
         } else {
             connector.on_metadata_service_named();
         }
-        Self { hosts, http: Http::new(connector, settings), clock: Arc::clone(clock) }
+        Ok(Self { hosts, providers: TokenProviders::new(connector, settings) })
     }
 
-    async fn ask(&self, host: &str) -> Result<IssuedToken, String> {
-        let url =
-            format!("http://{host}/computeMetadata/v1/instance/service-accounts/default/token");
-        let request =
-            http::Request::get(url).header("Metadata-Flavor", "Google").body(Bytes::new());
-        let request = request.map_err(|_| format!("{host:?} is not a metadata service address"))?;
-
-        let response = self.http.http_send(request).await.map_err(|error| explain(&error))?;
-        if !response.status().is_success() {
-            return Err(format!("the metadata service {host} says {}", response.status()));
-        }
-        // Discard the parser's error, which could quote the token.
-        serde_json::from_slice(response.body())
-            .map_err(|_| format!("the response from the metadata service {host} has no token"))
+    async fn ask(&self, host: &str) -> Result<Credential, String> {
+        let provider = VmMetadataCredentialProvider::new().with_endpoint(host).with_scope(SCOPE);
+        self.providers.ask(provider).await.map_err(|fault| format!("the metadata service: {fault}"))
     }
 }
 
 #[async_trait]
 impl Source<GcpCredential> for MetadataService {
     async fn fetch(&self, _: RefreshReason) -> Result<Fetched<GcpCredential>, String> {
-        let asked = self.clock.now().wall;
-        let issued = match (self.ask(&self.hosts[0]).await, self.hosts.get(1)) {
-            (Err(_), Some(second)) => self.ask(second).await?,
-            (result, _) => result?,
-        };
-        Ok(Fetched {
-            credentials: Arc::new(GcpCredential { bearer: checked_token(issued.access_token)? }),
-            expiry: Expiry::At(asked.plus(Duration::from_secs(issued.expires_in.into()))),
-        })
+        match (self.ask(&self.hosts[0]).await, self.hosts.get(1)) {
+            (Err(_), Some(second)) => token_in(&self.ask(second).await?),
+            (result, _) => token_in(&result?),
+        }
     }
+}
+
+/// Returns `None` unless `url` is at Google's public cloud, the only server that a grant can use.
+fn grant_for(url: &str, delegates: &[String]) -> Option<ServiceAccountImpersonationGrant> {
+    const ACCOUNTS: &str = "projects/-/serviceAccounts/";
+    let name = url.strip_prefix("https://iamcredentials.googleapis.com/v1/")?;
+    let account = name.strip_prefix(ACCOUNTS)?.strip_suffix(":generateAccessToken")?;
+    let delegates = delegates.iter().map(|name| name.trim_start_matches(ACCOUNTS));
+    Some(ServiceAccountImpersonationGrant::new(account, [SCOPE]).with_delegates(delegates))
+}
+
+fn token_in(found: &Credential) -> Result<Fetched<GcpCredential>, String> {
+    // Only a key has no token.
+    let token =
+        found.token().ok_or("the credentials file now holds a key: open the store again")?;
+    bearer(token.access_token(), token.expires_at(), |bearer| GcpCredential { bearer })
 }

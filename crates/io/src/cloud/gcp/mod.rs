@@ -1,11 +1,12 @@
 //! Opens a Google Cloud Storage bucket.
 //!
 //! The entry point is [`open`], which also selects the credential source. [`credentials`]
-//! implements the sources that we don't leave to `object_store`, and [`location`] resolves the
-//! server and the bucket.
+//! implements the sources that we don't leave to `object_store`, [`workforce`] has the one login
+//! that no library offers, and [`location`] resolves the server and the bucket.
 
 mod credentials;
 mod location;
+mod workforce;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ use crate::cloud::credentials::diagnosis::Diagnosis;
 use crate::cloud::credentials::{RESTART_ADVICE, Source};
 use crate::cloud::delete::{Google, deleter};
 use crate::cloud::gcp::credentials::{
-    CredentialFile, Login, MetadataService, TokenExchange, UserLogin, base_url_in, key_source,
+    CredentialFile, FileLogin, Login, MetadataService, base_url_in, check_universe, key_source,
 };
 use crate::cloud::http::clients::HttpClients;
 use crate::cloud::location::{described, shown_endpoint};
@@ -75,6 +76,9 @@ pub fn open(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
     let key = key.as_deref().or(settings.get("google_service_account_key"));
     let builder = configured_builder!(GoogleCloudStorageBuilder, settings);
     let (mut builder, address, base_url) = location::locate(url, builder, &settings, key)?;
+    let key_origin =
+        if key_file.is_some() { "google_service_account" } else { "google_service_account_key" };
+    check_universe(key.unwrap_or_default(), &diagnosis.origin(key_origin), &settings)?;
 
     // Credentials aren't fetched until the first request, so missing credentials usually don't
     // cause an error here.
@@ -94,22 +98,18 @@ pub fn open(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
             builder = builder.with_bearer_token("");
         } else if let Some(path) = default_credentials_file(&settings)? {
             diagnosis.add_default_credentials(&path);
-            let file =
-                CredentialFile::new(&path, diagnosis.origin("google_application_credentials"));
+            let origin = diagnosis.origin("google_application_credentials");
+            let file = CredentialFile::new(&path, origin.clone());
+            check_universe(&file.text()?, &origin, &settings)?;
             source = Some(match file.login()? {
                 Login::ServiceAccount(_) => {
                     let read_key = move || file.default_key();
                     Box::new(key_source(read_key, &builder, &connector, &diagnosis)?)
                 }
-                Login::AuthorizedUser(user) => {
-                    Box::new(UserLogin::new(file, user, &settings, &connector, &options.clock))
-                }
-                Login::ExternalAccount {} | Login::ImpersonatedServiceAccount {} => {
-                    Box::new(TokenExchange::new(file, &settings, &connector))
-                }
+                _ => Box::new(FileLogin::new(file, &settings, &connector)?),
             });
         } else {
-            source = Some(Box::new(MetadataService::new(&settings, &connector, &options.clock)));
+            source = Some(Box::new(MetadataService::new(&settings, &connector)?));
         }
     }
     let built = build_store!(builder, options, source, connector, CREDENTIAL_HELP, diagnosis);
