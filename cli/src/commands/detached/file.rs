@@ -12,6 +12,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use leaselock::clock::WallTime;
 use leaselock::{FencingToken, HolderId, text_file};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
@@ -100,8 +101,8 @@ impl Handle {
             holder: string("holder")?.parse().map_err(|error| format!("holder: {error}"))?,
             token: FencingToken::new(number("token")?).ok_or("token is 0")?,
             ttl: Duration::from_millis(number("ttl_ms")?),
-            expires_at: humantime::parse_rfc3339(&string("expires_at")?)
-                .map_err(|error| format!("expires_at: {error}"))?,
+            expires_at: parse_time(&string("expires_at")?)
+                .ok_or("expires_at is not a time with an offset, such as 2027-01-31T09:30:00Z")?,
         })
     }
 
@@ -113,6 +114,21 @@ impl Handle {
         owned_file::replace(path, Path::new(&temporary), self.to_json())
             .map_err(|error| io_error("write", path, &error))
     }
+}
+
+/// Parses a time as records do, with any offset and a `T` or a space, since a script may have passed
+/// the handle through its own date type. Refuses a time before 1970, which we couldn't write back.
+fn parse_time(text: &str) -> Option<SystemTime> {
+    // `date +%z` and PostgreSQL write an offset without its colon or its minutes.
+    let (time, offset) = text.split_at(text.rfind(['+', '-', 'Z', 'z'])?);
+    let offset = match offset.len() {
+        3 => format!("{offset}:00"),
+        5 => format!("{}:{}", offset.get(..3)?, offset.get(3..)?),
+        _ => offset.to_owned(),
+    };
+    let time: WallTime =
+        serde_json::from_value(json!(time.trim_end().to_owned() + &offset)).ok()?;
+    Some(time.into()).filter(|time| *time >= SystemTime::UNIX_EPOCH)
 }
 
 /// Checks whether it's safe to open a store URL that came from a handle file. Returns the reason if
@@ -314,6 +330,27 @@ mod tests {
     #[test]
     fn handle_survives_its_json() {
         assert_eq!(Handle::parse(&handle().to_json().to_string()), Ok(handle()));
+    }
+
+    #[test]
+    fn time_may_have_any_spelling_of_its_instant() {
+        let with_time = |time| {
+            let mut value = handle().to_json();
+            value["expires_at"] = json!(time);
+            Handle::parse(&value.to_string())
+        };
+        for time in [
+            "2023-11-14 22:13:20.123Z",
+            "2023-11-14T23:13:20.123+01:00",
+            "2023-11-14 17:13:20.1230000-05:00",
+            "2023-11-15 03:43:20.123+0530",
+            "2023-11-14 22:13:20.123+00",
+        ] {
+            assert_eq!(with_time(time), Ok(handle()), "{time}");
+        }
+        for time in ["2023-11-14 22:13:20", "1969-12-31T23:59:59Z", ""] {
+            assert!(with_time(time).unwrap_err().starts_with("expires_at"), "{time}");
+        }
     }
 
     #[test]
