@@ -61,3 +61,22 @@ fn named_job_with_an_unreadable_record_hides_no_other() {
     assert_eq!(gauge(r#"succeeded_within_seconds{lock="good","#), 3600.0);
     assert_code(&sandbox.output(&["status", "bad"]), 1);
 }
+
+#[test]
+fn long_list_of_names_gets_a_short_label_of_its_own() {
+    let sandbox = Sandbox::new();
+    let label = |count: usize| {
+        let locks: Vec<_> = (0..count).map(|n| format!("--held-at-most=tables/{n}=2h")).collect();
+        let mut arguments = vec!["-q", "status", "--prometheus"];
+        arguments.extend(locks.iter().map(String::as_str));
+        let text = stdout(&sandbox.output(&arguments));
+        let (_, label) = text.rsplit_once("names=\"").expect(&text);
+        label.split('"').next().unwrap().to_owned()
+    };
+    assert_eq!(label(2), "--held-at-most tables/0=7200s --held-at-most tables/1=7200s");
+
+    let long = label(50);
+    assert!(long.starts_with("--held-at-most tables/0=") && long.len() < 64, "{long}");
+    assert_eq!(long, label(50));
+    assert_ne!(long, label(51));
+}

@@ -19,6 +19,12 @@ const HELD_AT_MOST: &str = "leaselock_check_held_at_most_seconds";
 const HAS_LEADER: &str = "leaselock_check_has_leader";
 const TIMESTAMP: &str = "leaselock_check_timestamp_seconds";
 
+/// The longest `names` label, in bytes. Every sample repeats the label, so without a limit the
+/// output would grow with the square of the number of names.
+const MAX_NAMES: usize = 256;
+/// How many bytes of a longer list we keep, for people to recognise it by.
+const KEPT_NAMES: usize = 40;
+
 pub(super) fn render(
     overview: &Overview,
     store: &str,
@@ -32,7 +38,7 @@ pub(super) fn render(
         names.push(format!("--held-at-most {lock}={}s", limit.as_secs_f64()));
     }
     names.extend(args.has_leader.iter().map(|election| format!("--has-leader {election}")));
-    let labels = format!("store={},names={}", quoted(store), quoted(&names.join(" ")));
+    let labels = format!("store={},names={}", quoted(store), quoted(&shortened(names.join(" "))));
 
     let mut lines = Vec::new();
     // A count of zero jobs raises an alert, so omit it if no job was asked for.
@@ -43,6 +49,18 @@ pub(super) fn render(
     lines.push(header(TIMESTAMP, "When the store was read."));
     lines.push(format!("{TIMESTAMP}{{{labels}}} {}", timestamp(asked_at)));
     lines.join("\n")
+}
+
+/// Replaces a long list with its start and a digest, which keeps different lists distinct.
+fn shortened(names: String) -> String {
+    // The escaped form of so long a text ends in its SHA-256 digest.
+    match leaselock::escape(&names) {
+        Ok(escaped) if names.len() > MAX_NAMES => {
+            let start = &names[..names.floor_char_boundary(KEPT_NAMES)];
+            format!("{start}... {}", &escaped[escaped.len() - 16..])
+        }
+        _ => names,
+    }
 }
 
 fn job_lines(jobs: &[JobStatus], labels: &str) -> Vec<String> {
