@@ -328,7 +328,9 @@ impl Success {
         };
         lost_entries.reason.get_or_insert(reason);
 
-        match target.acquire(&self.options, Wait::Try).await? {
+        // `max_hold` limits work, and ours is done.
+        let options = LockOptions { max_hold: None, ..self.options.clone() };
+        match target.acquire(&options, Wait::Try).await? {
             AcquireOutcome::Acquired(guard) if self.is_superseded(target) => {
                 // The call itself starts the release. The future only reports the outcome.
                 drop(guard.abandon());

@@ -162,6 +162,19 @@ async fn unrecorded_success_outlasts_the_failed_run_of_another_process() {
     assert_not_repeated(&call(&once).await);
 }
 
+#[tokio::test(start_paused = true)]
+async fn max_hold_does_not_limit_the_entry_that_records_a_success() {
+    let world = new_world();
+    let once = new_once(&world).await;
+    let run = start_run(&once.clone().options(LockOptions::new().max_hold(SECOND))).await;
+    world.process().await.lock("x").break_lease(Break::force().now()).await.expect("breaks");
+    world.bucket.answer_after(&world.clock, 2 * SECOND);
+
+    run.finish(&1).await.expect("records");
+
+    assert_not_repeated(&call(&once.ttl(MINUTE)).await);
+}
+
 /// The holder may be an operator, or a caller that took the key over only to find that it was too
 /// early to run.
 #[tokio::test(start_paused = true)]
