@@ -51,6 +51,7 @@ class Unstored(dict):  # type: ignore[type-arg]
         self._refuse()
 
     def _refuse(self, *_: object, **__: object) -> NoReturn:
+        """Raise `ResultMissing`."""
         raise ResultMissing(self._message)
 
     get = values = copy = pop = popitem = setdefault = update = clear = _refuse
