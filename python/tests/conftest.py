@@ -39,6 +39,7 @@ unix_only = pytest.mark.skipif(sys.platform == "win32", reason="needs Unix")
 if sys.platform == "win32":
     collect_ignore = [
         "test_botocore.py",
+        "test_bucket_types.py",
         "test_cleanup.py",
         "test_credential_files.py",
         "test_credentials.py",
@@ -46,6 +47,7 @@ if sys.platform == "win32":
         "test_file_descriptors.py",
         "test_greenlets.py",
         "test_json_form.py",
+        "test_logins.py",
         "test_minimal_client.py",
         "test_numpy.py",
         "test_one_host.py",
