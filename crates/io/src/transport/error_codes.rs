@@ -435,14 +435,14 @@ const KNOWN_ERRORS: &[KnownError] = &[
         retry_class: RetryClass::Permanent(PermissionDenied),
         message: "the store does not accept the session token",
         hint: "set all of AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN from one \
-               session; long-term access keys have no token",
+               session (AWS_TOKEN is ignored); long-term access keys have no token",
     },
     KnownError {
         matchers: &[(S3, Codes(&["InvalidAccessKeyId"]))],
         retry_class: RetryClass::Permanent(PermissionDenied),
         message: "the store does not recognise the access key",
-        hint: "check AWS_ACCESS_KEY_ID and the endpoint, and that the key is active; a key that \
-               begins with ASIA needs AWS_SESSION_TOKEN",
+        hint: "check AWS_ACCESS_KEY_ID and the endpoint, and that the key is active; a \
+               temporary key needs AWS_SESSION_TOKEN (AWS_TOKEN is ignored)",
     },
     KnownError {
         matchers: &[(S3, Codes(&["SignatureDoesNotMatch"]))],
