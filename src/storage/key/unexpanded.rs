@@ -92,6 +92,9 @@ fn in_braces<'a>(before: &str, text: &'a str) -> Option<&'a str> {
 fn completes_field(text: &str) -> bool {
     let (path, format) = text.split_once(':').unwrap_or((text, ""));
     let path = path.trim_start_matches(|it| is_in_name(it) || ".!".contains(it));
+    // A space is the padding in `{n: >4}`.
+    let format =
+        format.strip_prefix(' ').filter(|it| it.starts_with(['<', '>', '^'])).unwrap_or(format);
     let is_format =
         format.contains('%') || format.chars().all(|it| it.is_ascii_graphic() && it != ':');
     (path.is_empty() || path.starts_with(['[', '('])) && is_format
@@ -139,6 +142,7 @@ mod tests {
             "{order}",
             "{order.id}",
             "{n:04}",
+            "{n: >4}",
             "{n:,.2f}",
             "{day:%Y-%m-%d %H:%M}",
             "{_id!r}",
