@@ -145,7 +145,7 @@ function dataOf(value: unknown): unknown {
   const json = jsonFormOf(instance);
 
   // A string of any other form may be a stand-in for the value, such as a secret's "[redacted]" or a decimal's "NaN".
-  if (typeof json === "string") return STANDARD_TEXT.test(json) || URL.canParse(json) ? json : value;
+  if (typeof json === "string") return STANDARD_TEXT.test(json) || value instanceof URL ? json : value;
   // A built-in class, such as Buffer, Map or Error, isn't a row, even if it has `toJSON`.
   if (!hasVisibleFields(instance)) return value;
   if (isPlainObject(json)) return json;
