@@ -180,7 +180,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "lost-item-handed-out",
         mistake: "a worker begins an item whose lease was lost during a slow start",
         caught_by: Rust("it", "primitives::each::slow_start_hands_out_no_lost_lease"),
-        edits: &[replace("src/each/batch.rs", "!run.guard().is_held()", "false")],
+        edits: &[replace("src/each/batch.rs", "run.guard().check()", "Ok::<(), Error>(())")],
     },
     // Reintroduces the bug fixed in 99f67c7c.
     Mutant {

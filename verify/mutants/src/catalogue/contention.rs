@@ -80,6 +80,28 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[replace("src/driver/contention.rs", "!outcome.is_contended()", "true")],
     },
     Mutant {
+        name: "attempt-after-timeout",
+        mistake: "a call that loses races writes again after its timeout",
+        caught_by: Unit(
+            PROTO,
+            "machine::tests::contention::no_write_follows_a_lost_race_after_the_deadline",
+        ),
+        edits: &[replace(PENDING, "Wait::Until(_) => «was_attempt»", "self.conflicts > 20")],
+    },
+    Mutant {
+        name: "guess-is-an-attempt",
+        mistake: "a short timeout misses a free lock, because its first write was a wrong guess",
+        caught_by: Rust(
+            "it",
+            "primitives::contention::shortest_timeout_gets_a_free_lock_after_a_wrong_guess",
+        ),
+        edits: &[replace(
+            PENDING,
+            "let was_attempt = «snapshot.was_requested_after(self.started_op)»",
+            "true",
+        )],
+    },
+    Mutant {
         name: "outsider-removes-nobody",
         mistake: "a waiter outside the queue leaves a dead holder to a newcomer",
         caught_by: Rust(
