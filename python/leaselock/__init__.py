@@ -153,9 +153,9 @@ def open(  # noqa: A001 (leaselock.open)
 def log_level(level: int) -> None:
     """Set the minimum level of messages sent to the `leaselock` logger.
 
-    Messages below `level` are dropped. Defaults to `logging.WARNING`, in which
-    case a lower level that is set on that logger itself applies instead. A
-    level that the logger only inherits, as from `basicConfig`, doesn't.
+    Messages below `level` are dropped. Until you call this, the minimum is
+    `logging.WARNING`, or a lower level that is set on that logger itself. A
+    level that the logger only inherits, as from `basicConfig`, doesn't count.
 
     At `logging.INFO`, each lock that you acquire afterwards logs its events.
     Their records have the attribute `lock_event`, which is "waiting",
@@ -231,7 +231,7 @@ if _is_first_import:
     # https://github.com/python/cpython/issues/113964.
     if (3, 12) <= sys.version_info < (3, 12, 3):
         _threads.start_readers()
-    log_level(_threads.WARNING)
+    _leaselock.set_log_level(_threads.WARNING)
     _leaselock.first_import["modules"] = {
         name: sys.modules[name] for name in list(sys.modules) if name.partition(".")[0] == __name__
     }

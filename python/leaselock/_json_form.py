@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import collections
+import collections.abc
 
 from ._arguments import DICTS, NotJson
 
@@ -17,9 +17,13 @@ def json_form(value: Any) -> Any:
         return value
     if isinstance(value, (list, tuple)):
         return [json_form(item) for item in value]
-    # The items of Django's `QueryDict`, for example, show only the last value of each key.
-    if isinstance(value, DICTS) and dict(value.items()) == value:
-        return {key: json_form(item) for key, item in value.items()}
+    if isinstance(value, collections.abc.Mapping):
+        return _object_form(value)
+    if isinstance(value, collections.abc.Sequence) and hasattr(value, "_fields"):  # SQLAlchemy's named tuple.
+        return json_form(tuple(value))
+    if isinstance(value, collections.abc.Sequence) and hasattr(value, "keys"):  # A row from sqlite3.
+        row = dict(zip(value.keys(), value, strict=True))
+        return json_form(row if len(row) == len(value) else tuple(value))  # A join may repeat a column's name.
 
     import dataclasses
     import datetime
@@ -34,10 +38,34 @@ def json_form(value: Any) -> Any:
     if isinstance(value, enum.Enum):
         return json_form(value.value)
     if is_pydantic(value):
+        _load_fields(value)
         return pydantic_forms(value)[1]
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {field.name: json_form(getattr(value, field.name)) for field in dataclasses.fields(value)}
     return value
+
+
+def _object_form(mapping: collections.abc.Mapping[Any, Any]) -> Any:
+    # The items of Django's `QueryDict`, for example, show only the last value of each key.
+    if dict(mapping.items()) != mapping:
+        return mapping
+    names = [name if isinstance(name := json_form(key), str) else key for key in mapping]
+    converted = dict(zip(names, map(json_form, mapping.values()), strict=True))
+    return converted if len(converted) == len(mapping) else mapping
+
+
+def _load_fields(value: Any) -> None:
+    """Read every field of the models in `value`. After a commit, a SQLModel row would otherwise be dumped as `{}`."""
+    if isinstance(value, DICTS):
+        value = list(value.values())
+    elif is_pydantic(value):
+        try:
+            value = [getattr(value, name) for name in getattr(type(value), "__pydantic_fields__", ())]
+        except Exception as error:
+            raise NotJson(f"the fields of this {type(value).__name__} cannot be read") from error
+    if isinstance(value, (list, tuple)):
+        for part in value:
+            _load_fields(part)
 
 
 def is_pydantic(value: object) -> bool:

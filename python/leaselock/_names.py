@@ -233,13 +233,16 @@ def fingerprint_json(request: Any) -> str:
 
 def _merged(dumped: Any, written: Any) -> Any:
     """Merge a model's two `pydantic_forms`, using the JSON form only for parts such as a URL, which have no other."""
+    import collections
     import decimal
 
     if isinstance(dumped, DICTS) and isinstance(written, DICTS) and len(dumped) == len(written):
         return dict(zip(written, map(_merged, dumped.values(), written.values()), strict=True))
-    if isinstance(dumped, (list, tuple)) and isinstance(written, list) and len(dumped) == len(written):
+    if isinstance(dumped, (list, tuple, collections.deque)) and isinstance(written, list) and len(dumped) == len(written):
         return list(map(_merged, dumped, written))
     if isinstance(dumped, (set, frozenset)) and isinstance(written, list):  # The order differs between processes.
+        if any(isinstance(member, (list, dict)) for member in written):  # It may have been a set too.
+            raise TypeError("a fingerprint cannot contain a set of collections or models: use a list")
         return sorted(written, key=fingerprint_json)
     return dumped if isinstance(dumped, (str, int, float, decimal.Decimal)) or has_fixed_form(dumped) else written
 

@@ -40,8 +40,8 @@ CHECK_INTERVAL = 0.001
 #: How long a fork or the shutdown of `logging` waits for a log handler, in seconds. The handler may be stuck.
 LOG_TIMEOUT = 5
 
-#: The argument of `leaselock.log_level`.
-requested_level = WARNING
+#: The argument of `leaselock.log_level`, if that was called.
+requested_level: int | None = None
 #: One item for each fork in progress. The log reader starts no message meanwhile.
 FORKS: list[None] = []
 
@@ -109,7 +109,7 @@ def follow_logging() -> None:
     import logging
 
     # An inherited level doesn't count, or `basicConfig(level=INFO)` would fill every program's log with lock events.
-    if requested_level == WARNING:
+    if requested_level is None:
         _leaselock.set_log_level(min(getattr(_existing_logger(), "level", 0) or WARNING, WARNING))
 
     process = _leaselock.process_number()
@@ -290,7 +290,9 @@ def log(level: int, text: str, error: BaseException | None = None, attributes: d
 
         # `getLogger` and `isEnabledFor` take a lock that a fork or `dictConfig` may hold while it waits for us.
         logger = _existing_logger() or logging.getLogger("leaselock")
-        lowest = logger.level or (requested_level if requested_level < WARNING else logger.getEffectiveLevel())
+        lowest = logger.level or logger.getEffectiveLevel()
+        if not logger.level and requested_level is not None and requested_level < WARNING:
+            lowest = requested_level
         if level >= lowest and level > logger.manager.disable:
             exc_info = None if error is None else (type(error), error, error.__traceback__)
             record = logger.makeRecord(logger.name, level, __file__, 0, "%s", (text,), exc_info)

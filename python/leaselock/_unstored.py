@@ -37,7 +37,10 @@ class Unstored(dict):  # type: ignore[type-arg]
         return Unstored, (ResultMissing(self._message),)
 
     def __len__(self) -> int:
-        if sys._getframe(1).f_globals.get("__name__", "").partition(".")[0] not in SERIALIZERS:
+        package = sys._getframe(1).f_globals.get("__name__", "").partition(".")[0]
+        if package == "logging":  # It would take a dict that isn't empty for a message's named arguments.
+            return 0
+        if package not in SERIALIZERS:
             self._refuse()
         return super().__len__()
 

@@ -8,7 +8,9 @@ import enum
 import io
 import ipaddress
 import json
+import logging
 import pathlib
+import sqlite3
 import uuid
 from collections.abc import Iterable
 from decimal import Decimal
@@ -16,6 +18,7 @@ from typing import Annotated, Any, NamedTuple
 
 import pydantic
 import pytest
+import sqlmodel
 
 import leaselock
 from test_fingerprints import fingerprint
@@ -54,6 +57,7 @@ def store():
 
 
 CONVERTED = [
+    ({NOON.date(): 3, uuid.UUID(ID): 4}, {"2026-11-22": 3, ID: 4}),
     (NOON, "2026-11-22T12:00:00.000005"),
     (NOON.replace(tzinfo=datetime.UTC), "2026-11-22T12:00:00.000005+00:00"),
     (datetime.time(9, 30), "09:30:00"),
@@ -82,6 +86,42 @@ def test_scheduled_job_keeps_its_value_and_stores_none(store, value):
     assert isinstance(job.run(never), leaselock.Unstored)
 
 
+class Order(sqlmodel.SQLModel, table=True):
+    id: int | None = sqlmodel.Field(default=None, primary_key=True)
+    day: datetime.date
+
+
+def test_rows_of_sqlite_sqlalchemy_and_sqlmodel_are_stored(store):
+    def stored(value):
+        return store.once(uuid.uuid4().hex).run(lambda: value)
+
+    database = sqlite3.connect(":memory:")
+    database.row_factory = sqlite3.Row
+    assert stored(database.execute("select 1 as id, 'a' as name").fetchone()) == {"id": 1, "name": "a"}
+    assert stored(database.execute("select 1 as id, 2 as id").fetchone()) == [1, 2]
+    database.close()
+
+    engine = sqlmodel.create_engine("sqlite://")
+    sqlmodel.SQLModel.metadata.create_all(engine)
+    order, row = Order(day=NOON.date()), {"id": 1, "day": "2026-11-22"}
+    with sqlmodel.Session(engine) as session:
+        session.add(order)
+        session.commit()  # Each commit empties the row, until one of its fields is read.
+        assert stored(order) == row
+        session.commit()
+        assert stored(model(list[Any], [order])) == {"field": [row]}
+
+        query = sqlmodel.select(Order.id, Order.day)
+        assert stored(session.connection().execute(query).one()) == [1, "2026-11-22"]
+        assert stored(session.connection().execute(query).mappings().all()) == [row]
+        session.commit()
+
+    with pytest.raises(leaselock.ResultMissing):
+        stored(order)
+    engine.dispose()
+
+
+CLASH = {NOON.date(): 1, "2026-11-22": 2}
 SECRETS = [
     pydantic.SecretStr("hunter2"),
     model(pydantic.SecretStr, "hunter2"),
@@ -91,7 +131,7 @@ SECRETS = [
 ]
 
 
-@pytest.mark.parametrize("value", [*SECRETS, model(float, "nan"), Decimal("NaN"), Row(ID, {1}), ({1: "a"},), Row])
+@pytest.mark.parametrize("value", [*SECRETS, model(float, "nan"), Decimal("NaN"), Row(ID, {1}), ({1: "a"},), Row, CLASH])
 def test_result_that_json_would_damage_is_not_stored(store, value):
     with pytest.raises(leaselock.ResultMissing) as raised:
         store.once("x").run(lambda: value)
@@ -132,7 +172,9 @@ def test_fields_that_a_fingerprint_accepts_by_itself_keep_their_form_beside_a_ur
     assert fingerprint(model(list[Any], fields)) == fingerprint({"field": fields}) == expected
 
 
-@pytest.mark.parametrize("value", [*SECRETS, model(Iterable[int], [1]), model(Any, object())])
+@pytest.mark.parametrize(
+    "value", [*SECRETS, model(Iterable[int], [1]), model(Any, object()), model(set[frozenset[str]], [["a", "b"]])]
+)
 def test_fingerprint_refuses_a_field_that_its_json_does_not_identify(value):
     with pytest.raises(TypeError):
         fingerprint(value)
@@ -159,6 +201,12 @@ def test_unstored_is_serialized_with_its_reason(skipped):
     written = json.loads(json.dumps(skipped()))
     assert list(written) == ["unstored"] and "report" in written["unstored"]
     assert json.loads(file.getvalue()) == jsonable_encoder(copy.deepcopy(skipped())) == written
+
+
+def test_unstored_can_be_logged(skipped, caplog):
+    logging.getLogger("job").warning("result: %r", skipped())
+
+    assert caplog.messages[-1].startswith("result: <leaselock.Unstored")
 
 
 def test_unstored_is_no_dict_to_read_from(skipped):

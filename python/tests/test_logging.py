@@ -23,7 +23,7 @@ def output_of(code, *arguments):
         ("logger.setLevel(20)", True),
         ("leaselock.log_level(20)", True),
         ("logging.root.setLevel(10)", False),
-        ("logger.setLevel(20); leaselock.log_level(40)", False),
+        ("logger.setLevel(20); leaselock.log_level(30)", False),
         ("logger.setLevel(30); leaselock.log_level(20)", False),
         ("logger.setLevel(20); logging.disable(20)", False),
     ],
