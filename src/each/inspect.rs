@@ -186,7 +186,7 @@ fn failure_in(info: LockInfo, item: String) -> Option<Failure> {
         None if info.attempts > 0 => (info.attempts, last_reason(&info)),
         None => return None,
     };
-    Some(Failure { item, key: info.name, attempts, reason, last_line: None })
+    Some(Failure { item, key: info.name, attempts, reason, is_permanent: false, last_line: None })
 }
 
 /// Returns the items that are neither done nor given up, in list order.
@@ -199,8 +199,7 @@ pub(super) async fn pending(settings: &Settings, items: &Items) -> Result<Vec<In
     let mut pending = preview.new;
     let mut records = read_items(settings, items, preview.to_read);
     while let Some((index, info)) = records.try_next().await? {
-        let is_given_up = settings.max_attempts.is_some_and(|limit| info.attempts >= limit);
-        if !is_given_up && done_until(&info, now).is_none() {
+        if !settings.is_used_up(&info) && done_until(&info, now).is_none() {
             pending.push(index);
         }
     }

@@ -6,8 +6,9 @@ use std::time::Duration;
 use proto::types::time::BootTime;
 
 use crate::each::report::Progress;
+use crate::inspect::LockInfo;
 use crate::lease::options::LockOptions;
-use crate::once::Once;
+use crate::once::{AttemptLimits, Once};
 use crate::store::Store;
 
 /// The maximum number of reads in flight when a worker reads many records.
@@ -20,6 +21,8 @@ pub(super) struct Settings {
     pub(super) options: LockOptions,
     pub(super) waits: bool,
     pub(super) max_attempts: Option<u32>,
+    /// See [`AttemptLimits::permanent_for`].
+    pub(super) permanent_for: Duration,
     pub(super) max_failures: Option<u32>,
     pub(super) retry_after: Option<Duration>,
     pub(super) retention: Option<Duration>,
@@ -35,6 +38,7 @@ impl Settings {
             options: LockOptions::default(),
             waits: true,
             max_attempts: None,
+            permanent_for: Duration::ZERO,
             max_failures: None,
             retry_after: None,
             retention: None,
@@ -55,6 +59,13 @@ impl Settings {
             once = once.record_timeout(time);
         }
         once
+    }
+
+    /// Whether the item whose record is `info` has no attempts left.
+    pub(super) fn is_used_up(&self, info: &LockInfo) -> bool {
+        let Self { max_attempts, permanent_for, .. } = *self;
+        let limits = AttemptLimits { max_attempts, permanent_for, ..AttemptLimits::default() };
+        limits.is_used_up(info.attempts, info.last_failure(), self.store.clock().now().wall)
     }
 
     pub(super) fn now(&self) -> BootTime {

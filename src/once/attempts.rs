@@ -1,7 +1,8 @@
 //! Limits on how often, and how soon, unsuccessful work is retried.
 //!
-//! The record stores only the number of failed attempts. The limits belong to the caller, which
-//! checks them twice:
+//! The record stores only the number of failed attempts, and whether the last one was *permanent*,
+//! meaning that its runner expects a retry to end the same way. The limits belong to the caller,
+//! which checks them twice:
 //!
 //! 1. Before acquiring the key, it reads the record, so that a refusal costs no write.
 //! 2. After acquiring the key, it checks its guard. Another attempt may have failed while it
@@ -13,9 +14,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leaselock_io::runtime::clock::ClockReading;
+use leaselock_io::runtime::clock::{ClockReading, WallTime};
 use proto::lease::DEFAULT_REQUEST_TIMEOUT;
 use proto::machine::{Snapshot, Update, Wait};
+use proto::record::PastHolder;
 use proto::types::error::{Error, ErrorKind, Result};
 
 use crate::driver::LockTarget;
@@ -33,9 +35,11 @@ const FAILURES_OF_A_TRY: u32 = 4;
 
 /// A caller's limits on attempts. The default is unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct AttemptLimits {
-    pub(super) max_attempts: Option<u32>,
-    pub(super) retry_after: Duration,
+pub(crate) struct AttemptLimits {
+    pub(crate) max_attempts: Option<u32>,
+    pub(crate) retry_after: Duration,
+    /// How long a permanent failure uses up the attempts, if there's no `max_attempts`.
+    pub(crate) permanent_for: Duration,
 }
 
 impl AttemptLimits {
@@ -73,11 +77,11 @@ impl AttemptLimits {
                 Some(snapshot) => snapshot,
                 None => read_record(target, options, wait).await?,
             };
-            let failed = snapshot.record().map_or(0, |record| record.attempts);
-            if self.is_used_up(failed) {
-                return Err(Error::gave_up(*snapshot.info(&target.name)));
+            let info = snapshot.info(&target.name);
+            if self.is_used_up(info.attempts, info.last_failure(), store.clock.now().wall) {
+                return Err(Error::gave_up(*info));
             }
-            if failed == 0 || self.retry_after.is_zero() {
+            if info.attempts == 0 || self.retry_after.is_zero() {
                 return Ok(Some(snapshot));
             }
 
@@ -106,9 +110,9 @@ impl AttemptLimits {
 
     /// Whether the work may start under `guard`. `seen` is the snapshot that
     /// [`wait_until_allowed`](Self::wait_until_allowed) returned before the acquisition.
-    pub(super) fn allow(self, guard: &LockGuard, seen: Option<&Snapshot>) -> bool {
+    pub(super) fn allow(self, guard: &LockGuard, seen: Option<&Snapshot>, now: WallTime) -> bool {
         let failed = guard.attempt() - 1;
-        if self.is_used_up(failed) {
+        if self.is_used_up(failed, guard.previous().as_ref(), now) {
             return false;
         }
         if failed == 0 || self.retry_after.is_zero() {
@@ -120,8 +124,18 @@ impl AttemptLimits {
         previous_then.map(|hold| hold.id) == guard.state.previous().map(|hold| hold.id)
     }
 
-    fn is_used_up(self, failed: u32) -> bool {
-        self.max_attempts.is_some_and(|limit| failed >= limit)
+    /// Whether to give up after `failed` unsuccessful attempts, the latest of which was `last`.
+    ///
+    /// `now` is by this host's clock. Skew only moves the time at which a permanent failure is retried.
+    pub(crate) fn is_used_up(self, failed: u32, last: Option<&PastHolder>, now: WallTime) -> bool {
+        if let Some(limit) = self.max_attempts {
+            return failed >= limit;
+        }
+        // After `forget`, or in a new period, the history still has the failure.
+        failed > 0
+            && last.is_some_and(|it| {
+                it.is_permanent && now.since(it.ended_at().into()) < self.permanent_for
+            })
     }
 }
 

@@ -317,3 +317,57 @@ async fn grant_that_nobody_has_received_is_no_attempt() {
 
     assert_eq!(start(&world, &once).await.attempt(), 1);
 }
+
+async fn fail_permanently(world: &World<ManualClock>) {
+    let run = start(world, &new_once(world).await).await;
+    run.guard().mark_failed("it would fail again");
+    run.fail_permanently().await.expect("ends");
+}
+
+#[tokio::test]
+async fn permanent_failure_stops_only_callers_that_heed_it_and_have_no_limit() {
+    let world = new_world();
+    let heeding = new_once(&world).await.heed_permanent_failures(None);
+    fail_permanently(&world).await;
+
+    assert_eq!(refusal(&world, &heeding).await.kind(), ErrorKind::GaveUp);
+    assert_eq!(heeding.inspect().await.expect("reads").history.len(), 1, "nothing was claimed");
+    let run = start(&world, &heeding.clone().max_attempts(2)).await;
+    run.release_unused().await.expect("ends");
+    assert_eq!(refusal(&world, &heeding).await.kind(), ErrorKind::GaveUp);
+
+    // An ordinary failure, such as that of an older version, supersedes it.
+    fail(&world, "exit 3").await;
+    assert_eq!(start(&world, &heeding).await.attempt(), 3);
+}
+
+#[tokio::test]
+async fn permanent_failure_ends_with_the_time_that_its_caller_gives_or_with_forget() {
+    let world = new_world();
+    let forever = new_once(&world).await.heed_permanent_failures(None);
+    let for_a_minute = new_once(&world).await.heed_permanent_failures(Some(MINUTE));
+    fail_permanently(&world).await;
+
+    world.clock.advance(MINUTE / 2);
+    assert_eq!(refusal(&world, &for_a_minute).await.kind(), ErrorKind::GaveUp);
+    world.clock.advance(MINUTE);
+    start(&world, &for_a_minute).await.release_unused().await.expect("ends");
+
+    assert_eq!(refusal(&world, &forever).await.kind(), ErrorKind::GaveUp);
+    world.clock.passing(forever.forget(Forget::force())).await.expect("forgets");
+    assert_eq!(start(&world, &forever).await.attempt(), 1);
+}
+
+#[tokio::test]
+async fn waiter_heeds_a_permanent_failure_that_happens_during_its_wait() {
+    let world = new_world();
+    let run = start(&world, &new_once(&world).await).await;
+    let heeding = new_once(&world).await.heed_permanent_failures(None);
+    let waiter = tokio::spawn(async move { heeding.start().await.map(drop) });
+    run_ready_tasks().await;
+
+    run.fail_permanently().await.expect("ends");
+
+    let outcome = world.clock.passing(waiter).await.expect("joins");
+    assert_eq!(outcome.expect_err("is refused").kind(), ErrorKind::GaveUp);
+}

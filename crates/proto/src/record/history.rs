@@ -53,6 +53,10 @@ pub struct HistoryEntry {
     /// know this field omits it, so its readers count as writers.
     #[serde(rename = "reader", skip_serializing_if = "std::ops::Not::not")]
     pub is_reader: bool,
+    /// Whether the holder reported that another attempt would end the same way. It's only advice,
+    /// which a caller may ignore.
+    #[serde(rename = "permanent", skip_serializing_if = "std::ops::Not::not")]
+    pub is_permanent: bool,
     /// The operator who broke the lease or erased the result, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
@@ -90,6 +94,7 @@ impl HistoryEntry {
     /// Records the holder's explanation of why its work went wrong.
     pub fn explain(&mut self, explanation: Explanation) {
         self.ended = explanation.ended;
+        self.is_permanent = explanation.is_permanent;
         self.reason = Some(explanation.reason).filter(|reason| !reason.is_empty());
     }
 
@@ -104,6 +109,7 @@ impl HistoryEntry {
             stamped_at: fields.optional("stamped_at", Fields::time)?,
             is_run: fields.lenient("run", Value::as_bool).unwrap_or(false),
             is_reader: fields.lenient("reader", Value::as_bool).unwrap_or(false),
+            is_permanent: fields.lenient("permanent", Value::as_bool).unwrap_or(false),
             ended: from_word(&fields.word("ended")?).expect("an unknown word becomes `Other`"),
             by: fields.optional("by", Fields::free_text)?,
             reason: fields.optional("reason", Fields::free_text)?,
@@ -244,17 +250,24 @@ pub struct Explanation {
     pub ended: EndReason,
     /// A human-readable reason, such as `exit 3`.
     pub reason: String,
+    /// See [`HistoryEntry::is_permanent`].
+    #[serde(skip)]
+    pub is_permanent: bool,
 }
 
 impl Explanation {
     /// Reports that the work ended with an error.
     pub fn failed(reason: impl Into<String>) -> Self {
-        Self { ended: EndReason::Failed, reason: cut_to_fit(reason.into()) }
+        Self { ended: EndReason::Failed, reason: cut_to_fit(reason.into()), is_permanent: false }
     }
 
     /// Reports that the work was stopped early.
     pub fn interrupted(reason: impl Into<String>) -> Self {
-        Self { ended: EndReason::Interrupted, reason: cut_to_fit(reason.into()) }
+        Self {
+            ended: EndReason::Interrupted,
+            reason: cut_to_fit(reason.into()),
+            is_permanent: false,
+        }
     }
 
     /// Reports that the lease ended before its holder released it.
@@ -322,6 +335,10 @@ pub struct PastHolder {
     /// counts as neither an attempt nor a success.
     #[serde(rename = "run", skip_serializing_if = "std::ops::Not::not")]
     pub is_run: bool,
+    /// Whether the holder reported that another attempt would end the same way.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub is_permanent: bool,
     /// The name of the operator who broke the lease or forgot the key, if any.
     pub by: Option<String>,
     /// The reason given by the operator or, failing that, by the holder, such as `exit 3`.
@@ -353,6 +370,7 @@ impl PastHolder {
             to_by_store: entry.stamped_at.map(SystemTime::from),
             ended: entry.ended.clone(),
             is_run: entry.is_run,
+            is_permanent: entry.is_permanent,
             by: entry.by.clone(),
             reason: entry.reason.clone(),
         }
@@ -391,6 +409,7 @@ mod tests {
             ended,
             is_run: false,
             is_reader: false,
+            is_permanent: false,
             by: None,
             reason: None,
             unknown: UnknownFields::new(),

@@ -242,6 +242,7 @@ impl HolderEntry {
             ended,
             is_run: self.is_run,
             is_reader: kind == Kind::RwLock && self.mode == Mode::Shared && !self.is_downgraded,
+            is_permanent: false,
             stamped_at: None,
             by: None,
             reason: None,
