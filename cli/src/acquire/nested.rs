@@ -107,8 +107,13 @@ pub(crate) fn is_outer_once_done() -> bool {
 }
 
 fn outer_done_file() -> Option<PathBuf> {
-    let of_ancestor = || values_from_ancestors(DONE_FILE).into_iter().next().map(OsString::from);
-    env::var_os(DONE_FILE).or_else(of_ancestor).map(PathBuf::from)
+    // A daemon keeps the variable after its run has ended, and has removed the file's directory.
+    let is_current = |file: &PathBuf| {
+        file.parent().is_none_or(|directory| directory.try_exists().unwrap_or(true))
+    };
+    let of_ancestor =
+        || values_from_ancestors(DONE_FILE).into_iter().map(PathBuf::from).find(is_current);
+    env::var_os(DONE_FILE).map(PathBuf::from).filter(is_current).or_else(of_ancestor)
 }
 
 /// Returns the exit code to use when lock `name` is busy, which is normally `wanted`.

@@ -157,6 +157,7 @@ pub(crate) fn each(args: &RunArgs, prefix: &str, store: &Store) -> Each {
     let mut each =
         store.each(prefix).options(lock_options(args)).record_timeout(args.stop.max_pause);
     each = each.trust_key(args.key.trust_key);
+    each = each.heed_permanent_failures(args.key.retention);
     set_given!(each: retention(args.key.retention));
     set_given!(each: max_attempts(args.key.max_attempts));
     set_given!(each: retry_after(args.key.retry_after));
@@ -197,7 +198,7 @@ impl AcquireRequest {
                 Some(schedule) => store.once_per(name, schedule),
                 None => store.once(name),
             };
-            let once = once.options(options);
+            let once = once.options(options).heed_permanent_failures(args.key.retention);
             let mut once = once.trust_key(args.key.trust_key).record_timeout(args.stop.max_pause);
             set_given!(once: retention(args.key.retention));
             set_given!(once: fingerprint(&args.key.fingerprint));

@@ -20,7 +20,8 @@ pub(crate) const OVERRUN: u8 = 121;
 /// The child exited with 0, but its work may be unfinished. Also used when a command
 /// nested in an outer `--once` would otherwise exit with 0 because its lock is busy.
 pub(crate) const UNFINISHED: u8 = 122;
-/// The `--once` key has reached `--max-attempts`, so the child wasn't run.
+/// The `--once` key has reached `--max-attempts`, or its last attempt left work running. The child
+/// wasn't run.
 pub(crate) const GAVE_UP: u8 = 123;
 /// For `break`, the lock isn't held, or is held with a different token. For `forget`, there's
 /// nothing to forget.
@@ -103,7 +104,10 @@ impl From<Error> for CliError {
         match error.hint().or(general_hint) {
             // The exception is `GaveUp`, where the hint should name our command and option.
             Some(_) if error.kind() == ErrorKind::GaveUp => {
-                failure.hint("to try again, run `leaselock forget KEY` or raise --max-attempts")
+                let limit = error.lock_info().map_or(1, |info| info.attempts).saturating_add(1);
+                failure.hint(format!(
+                    "to try again, run `leaselock forget KEY` or pass --max-attempts {limit}"
+                ))
             }
             Some(hint) => failure.hint(hint),
             None => failure,

@@ -1,12 +1,39 @@
-//! Tests for daemons, the helper processes that programs leave outside their session. They're
-//! stopped, but don't count as unfinished work.
+//! Tests for daemons, the processes that programs leave outside their session. They keep running
+//! after a success, and are stopped after any other end. `tests/interop/test_daemons.py` has the
+//! real programs.
 
 use std::fs;
 use std::process::Output;
 
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 
-use crate::support::{Sandbox, assert_code, finish, lives, pid_in, require, stderr, stdout};
+use crate::support::{
+    Running, Sandbox, assert_code, finish, line_of, lives, pid_in, require, stderr, stdout,
+    wait_until,
+};
+
+/// A script that writes its pid to the file `$1`, and runs until that file is deleted.
+const DAEMON: &str = "exec >/dev/null 2>&1; echo $$ > $1; while [ -e $1 ]; do sleep 0.1; done";
+/// Starts [`DAEMON`], and waits until it has left the session.
+const START: &str = "setsid sh daemon pid & until [ -s pid ]; do sleep 0.1; done";
+
+fn with_daemon() -> Sandbox {
+    let sandbox = Sandbox::new();
+    fs::write(sandbox.file("daemon"), DAEMON).unwrap();
+    sandbox
+}
+
+/// Starts `script` under `call`, with two items on stdin.
+fn start(sandbox: &Sandbox, call: &str, script: &str) -> Running {
+    fs::write(sandbox.file("items"), "1\n2\n").unwrap();
+    let mut command = sandbox.leaselock(&call.split(' ').collect::<Vec<_>>());
+    command.args(["a", "--", "sh", "-c", script, "sh"]);
+    Running::start(command.stdin(fs::File::open(sandbox.file("items")).unwrap()))
+}
+
+fn runs_on(sandbox: &Sandbox, pid_file: &str) -> bool {
+    lives(pid_in(&sandbox.file(pid_file)))
+}
 
 /// Runs `script` under `--once`, and checks that its success is recorded. The grace period is long
 /// because, on a busy host, a new daemon may take a while to leave the session.
@@ -20,32 +47,154 @@ fn succeeds(sandbox: &Sandbox, options: &[&str], script: &str) -> Output {
 }
 
 #[test]
-fn daemon_is_stopped_without_a_say_in_the_outcome() {
+fn daemon_of_a_success_runs_on() {
     for daemon in [
-        "setsid sleep 1000",
-        "(sleep 0.3; exec setsid sleep 1000)",
+        "setsid sh daemon pid",
+        "(sleep 0.3; exec setsid sh daemon pid)",
         // This daemon leaves a child in the session, and never reaps it.
-        "(true & exec setsid sleep 1000)",
+        "(true & exec setsid sleep 60 >/dev/null 2>&1)",
     ] {
-        let sandbox = Sandbox::new();
+        for options in [&[][..], &["--on-lost=warn"]] {
+            let sandbox = with_daemon();
 
-        let output = succeeds(&sandbox, &[], &format!("{daemon} >/dev/null 2>&1 & echo $! > pid"));
+            let output = succeeds(&sandbox, options, &format!("{daemon} & echo $! > leader"));
 
-        assert!(!lives(pid_in(&sandbox.file("pid"))), "{daemon}");
-        assert!(stderr(&output).contains("left in the background"), "{output:?}");
+            assert!(runs_on(&sandbox, "leader"), "{daemon}");
+            assert!(stderr(&output).contains("without the lock: "), "{output:?}");
+        }
     }
 }
 
 #[test]
-fn daemon_that_may_run_on_has_no_say_either() {
+fn daemon_is_not_named_with_quiet() {
+    for call in ["-q run", "-q run --on-lost=warn", "-q run --keep-stderr", "-q each --jobs=2"] {
+        let sandbox = with_daemon();
+
+        let output = start(&sandbox, call, START).output();
+
+        assert_code(&output, 0);
+        assert_eq!(stderr(&output), "", "{call}");
+        assert!(runs_on(&sandbox, "pid"), "{call}");
+    }
+}
+
+#[test]
+fn daemon_that_keeps_our_pipes_does_not_delay_the_exit() {
+    for call in ["run --keep-stderr", "each --jobs=2"] {
+        let sandbox = with_daemon();
+        fs::write(sandbox.file("daemon"), DAEMON.replace(" 2>&1", "")).unwrap();
+
+        assert_code(&start(&sandbox, call, START).output(), 0);
+
+        assert!(runs_on(&sandbox, "pid"), "{call}");
+    }
+}
+
+#[test]
+fn daemon_is_stopped_after_a_failure_or_unfinished_work_and_in_an_election() {
+    for (call, end, code) in [
+        ("run --once", "exit 3", 3),
+        ("run --once", "kill -9 $$", 137),
+        ("run --once", "tail -f /dev/null &", 122),
+        ("elect", "exit 0", 0),
+    ] {
+        let sandbox = with_daemon();
+
+        let call = format!("{call} --kill-grace=100ms");
+        let output = start(&sandbox, &call, &format!("{START}; {end}")).output();
+
+        assert_code(&output, code);
+        assert!(!runs_on(&sandbox, "pid"), "{call}: {end}");
+        assert!(sandbox.show("a")["done"].is_null(), "{call}: {end}");
+    }
+}
+
+#[test]
+fn daemon_of_a_failure_may_finish_under_the_lock() {
+    let sandbox = with_daemon();
+    let script = format!("echo $$ > child; {START}; exit 3");
+    let running = start(&sandbox, "run --ttl=3m --kill-grace=1m", &script);
+    let child = pid_in(&sandbox.file("child"));
+    wait_until("the child's end", || !lives(child));
+
+    assert_eq!(sandbox.state("a"), "held");
+    assert!(runs_on(&sandbox, "pid"));
+    fs::remove_file(sandbox.file("pid")).unwrap();
+
+    let output = running.output();
+    assert_code(&output, 3);
+    assert!(!stderr(&output).contains("stopping"), "{output:?}");
+}
+
+#[test]
+fn daemon_is_stopped_at_once_by_a_signal_that_rules_out_a_success() {
+    for (call, signal, code, is_left) in [
+        ("run", Signal::SIGTERM, 0, false),
+        ("run", Signal::SIGHUP, 0, false),
+        ("run", Signal::SIGUSR1, 0, true),
+        ("run --once", Signal::SIGUSR1, 122, false),
+    ] {
+        let sandbox = with_daemon();
+        let script = format!(
+            "{START}; trap 'exit 0' TERM HUP USR1; echo > ready; while :; do sleep 0.1; done"
+        );
+        // The test would time out if the daemon got this grace period.
+        let running = start(&sandbox, &format!("{call} --ttl=1h --kill-grace=10m"), &script);
+        line_of(&sandbox.file("ready"));
+
+        running.signal(signal);
+
+        assert_code(&running.output(), code);
+        assert_eq!(runs_on(&sandbox, "pid"), is_left, "{call}: {signal}");
+    }
+}
+
+#[test]
+fn failed_item_spares_an_earlier_daemon_and_the_child_that_it_orphans() {
+    let sandbox = with_daemon();
+    let parent = "exec >/dev/null 2>&1; sh daemon orphan & echo $$ > parent
+        while [ -e parent ]; do sleep 0.1; done";
+    fs::write(sandbox.file("parent.sh"), parent).unwrap();
+    let script = "if mkdir first; then
+            setsid sh daemon earlier & setsid sh parent.sh &
+            until [ -s earlier ] && [ -s orphan ] && [ -s parent ]; do sleep 0.1; done
+        else
+            parent=$(cat parent); rm parent
+            while [ -e /proc/$parent ]; do sleep 0.1; done
+            setsid sh daemon own & until [ -s own ]; do sleep 0.1; done
+            exit 3
+        fi";
+
+    let output = start(&sandbox, "each --max-attempts=1 --kill-grace=100ms", script).output();
+
+    assert_code(&output, 123);
+    let running = ["earlier", "orphan", "own"].map(|name| runs_on(&sandbox, name));
+    assert_eq!(running, [true, true, false]);
+}
+
+#[test]
+fn daemon_is_no_longer_under_the_key_that_started_it() {
+    let sandbox = with_daemon();
+    let leaselock = env!("CARGO_BIN_EXE_leaselock");
+    let later = format!("{DAEMON}; '{leaselock}' run --skip-if-busy busy -- false; echo $? > code");
+    fs::write(sandbox.file("daemon"), later).unwrap();
+    assert_code(&sandbox.output(&["acquire", "--ttl=1h", "--handle=handle", "busy"]), 0);
+    succeeds(&sandbox, &[], START);
+
+    fs::remove_file(sandbox.file("pid")).unwrap();
+
+    assert_eq!(line_of(&sandbox.file("code")), "0");
+}
+
+#[test]
+fn orphaned_sleep_is_killed_but_a_step_that_follows_a_sleep_is_work() {
     let sandbox = Sandbox::new();
-    let script = "(sleep 0.3; exec setsid sleep 60) >/dev/null 2>&1 & echo $! > pid";
+    let script = "sleep 1000 & echo $! > pid; (sleep 0.5; touch step) &";
 
-    succeeds(&sandbox, &["--on-lost=warn"], script);
+    let output = succeeds(&sandbox, &["-q"], script);
 
-    let daemon = pid_in(&sandbox.file("pid"));
-    assert!(lives(daemon));
-    kill(daemon, Signal::SIGKILL).unwrap();
+    assert!(!runs_on(&sandbox, "pid") && sandbox.file("step").exists());
+    assert_eq!(stderr(&output), "");
 }
 
 #[test]
@@ -57,20 +206,6 @@ fn work_in_another_process_group_may_finish_within_the_grace() {
     succeeds(&sandbox, &[], script);
 
     assert!(sandbox.file("ended").exists());
-}
-
-#[test]
-#[ignore = "needs gpg"]
-fn agent_of_gpg_does_not_undo_a_success() {
-    require("gpg");
-    require("gpg-agent");
-    let sandbox = Sandbox::new();
-    let script = "mkdir -m 700 keys; echo text > plain
-        gpg --homedir keys --batch --passphrase secret --symmetric plain";
-
-    let output = succeeds(&sandbox, &[], script);
-
-    assert!(stderr(&output).contains("in the background: gpg-agent"), "{output:?}");
 }
 
 /// Since git 2.47, every commit leaves a maintenance process behind, usually briefly. Older

@@ -92,17 +92,11 @@ fn documents() -> [String; 2] {
     [fs::read_to_string(page).unwrap(), stdout(&Sandbox::new().output(&["run", "--help"]))]
 }
 
-/// Returns what the CLI prints about a `script` that exits with 0 but doesn't count as a success.
-fn messages_about(script: &str) -> String {
-    let run = ["run", "--once", "--kill-grace=10ms", "a", "--", "sh", "-c", script];
-    stderr(&Sandbox::new().output(&run))
-}
-
 /// Extracts the script that `text` recommends, and substitutes `work` for its program.
 fn recommended(text: &str, work: &str) -> String {
     let line = text.lines().find(|line| line.contains("touch \"$LEASELOCK_DONE_FILE"));
     let script = line.expect(text).split('\'').nth(1).unwrap();
-    let program = ["./pay.sh", "./pay", "CMD"].into_iter().find(|name| script.contains(name));
+    let program = ["./pay.sh", "./pay"].into_iter().find(|name| script.contains(name));
     script.replace(program.expect(script), &format!("{{ {work}; }}"))
 }
 
@@ -131,18 +125,6 @@ fn documented_form_fails_only_if_its_work_does() {
 }
 
 #[test]
-fn form_for_a_job_that_leaves_processes_does_not_begin_without_the_directory() {
-    let script = recommended(&messages_about("sleep 600 &"), "sleep 600 & echo paid");
-    let (check, _) = script.split_once(';').unwrap();
-    let [_, help] = documents();
-    assert!(help.contains(check), "{check}");
-
-    assert_eq!(call_twice(&[], &script), "paid\n");
-    assert_eq!(call_twice(&["env", "LEASELOCK_DONE_FILE="], &script), "");
-    assert_eq!(call_twice(&[], &format!("{REMOVE_DIRECTORY}; {script}")), "");
-}
-
-#[test]
 #[ignore = "needs root"]
 fn no_documented_form_pays_twice_as_another_user() {
     require_root();
@@ -150,9 +132,6 @@ fn no_documented_form_pays_twice_as_another_user() {
     for text in documents() {
         assert_eq!(call_twice(&other_user, &recommended(&text, "echo paid")), "paid\n");
     }
-
-    let script = recommended(&messages_about("sleep 600 &"), "sleep 600 & echo paid");
-    assert_eq!(call_twice(&other_user, &script), "");
 }
 
 /// Runs the CLI with nine items on stdin, in a container where `folders` are read-only.

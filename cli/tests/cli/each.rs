@@ -290,7 +290,7 @@ fn item_that_hangs_is_stopped_and_the_others_go_on() {
 #[test]
 fn item_that_leaves_processes_running_has_failed() {
     let sandbox = Sandbox::new();
-    let output = run_each(&sandbox, &["--kill-grace", "0s"], "a\n", "sleep 1000 & exit 0");
+    let output = run_each(&sandbox, &["--kill-grace", "0s"], "a\n", "tail -f /dev/null & exit 0");
     assert_code(&output, 123);
     assert_eq!(endings(&sandbox, "a"), ["failed"]);
 }

@@ -58,6 +58,7 @@ mod elect;
 mod events;
 mod exclusion;
 mod exit_codes;
+mod given_up;
 mod hints;
 mod history;
 mod hold;

@@ -65,7 +65,7 @@ const SAY_DONE: &str = r#"touch "$LEASELOCK_DONE_FILE""#;
 #[test]
 fn job_that_leaves_work_in_the_background_is_not_done() {
     for (options, background) in [
-        (&["--kill-grace", "100ms"][..], "sleep 1000"),
+        (&["--kill-grace", "100ms"][..], "tail -f /dev/null"),
         // `timeout` leaves the process group, but stays in the session.
         (&["--kill-grace", "1s"], "timeout 60 sleep 1000"),
         (&["--kill-grace", "1s"], "setsid --fork --wait sleep 1000"),
@@ -77,19 +77,19 @@ fn job_that_leaves_work_in_the_background_is_not_done() {
         let sandbox = Sandbox::new();
         let output = run_once(&sandbox, options, &format!("{JOB}; {background} >/dev/null 2>&1 &"));
         assert_ended(&output, "unfinished", 122);
-        assert!(stderr(&output).contains("LEASELOCK_DONE_FILE"), "{}", stderr(&output));
-        assert_ended(&run_once(&sandbox, &["-n"], JOB), "completed", 0);
+        assert!(stderr(&output).contains("setsid --wait"), "{}", stderr(&output));
+        assert_code(&run_once(&sandbox, &["-n"], JOB), 123);
+        assert_eq!(runs(&sandbox), 1);
     }
 }
 
 #[test]
 fn background_process_does_not_undo_a_success_that_the_job_has_declared() {
     let sandbox = Sandbox::new();
-    let script = format!("{JOB}; {SAY_DONE}; sleep 1000 >/dev/null 2>&1 &");
+    let script = format!("{JOB}; {SAY_DONE}; tail -f /dev/null >/dev/null 2>&1 &");
     let output = run_once(&sandbox, &["--kill-grace", "100ms"], &script);
     assert_ended(&output, "completed", 0);
-    // Match only the first letter: the process may still be `sh` rather than `sleep`.
-    assert!(stderr(&output).contains("left in the background: s"), "{}", stderr(&output));
+    assert!(stderr(&output).contains("left in the background: "), "{}", stderr(&output));
     assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
     assert_eq!(runs(&sandbox), 1);
 }
@@ -110,7 +110,7 @@ fn job_that_answers_a_request_to_stop_with_0_is_not_done() {
 
         let output = running.output();
         assert_ended(&output, "unfinished", 122);
-        assert!(stderr(&output).contains("not recorded"), "{signal}: {}", stderr(&output));
+        assert!(stderr(&output).contains("not a success"), "{signal}: {}", stderr(&output));
         assert_ended(&run_once(&sandbox, &["-n"], JOB), "completed", 0);
     }
 }
@@ -175,7 +175,7 @@ fn inner_run_does_not_hide_unfinished_work() {
     let leaselock = env!("CARGO_BIN_EXE_leaselock");
     for (declaration, code, next) in [("true", 122, "completed"), (SAY_DONE, 0, "already_done")] {
         let sandbox = Sandbox::new();
-        let job = format!("{declaration}; sleep 1000 >/dev/null 2>&1 &");
+        let job = format!("{declaration}; tail -f /dev/null >/dev/null 2>&1 &");
         let inner = format!("{leaselock} run --kill-grace 100ms inner -- sh -c '{job}'");
         let output = run_once(&sandbox, &[], &inner);
         assert_code(&output, code);

@@ -63,16 +63,16 @@ fn job_that_answers_a_signal_with_0_was_interrupted() {
 #[test]
 fn job_whose_work_in_the_background_is_stopped_was_interrupted() {
     let sandbox = Sandbox::new();
-    sandbox.output(&["run", "--kill-grace=100ms", "a", "--", "sh", "-c", "sleep 1000 &"]);
+    sandbox.output(&["run", "--kill-grace=100ms", "a", "--", "sh", "-c", "tail -f /dev/null &"]);
 
     let told = next_is_told(&sandbox, &[]);
 
     assert_eq!(told, "interrupted: it left processes running, exit 0");
 }
 
-/// Leaves a `sleep` in the session and a `tail` outside it. Waits until both have their names.
-const LEAVES_WORK: &str = r#"sleep 1000 & work=$!; setsid tail -f /dev/null & daemon=$!
-    until [ "$(cat /proc/$work/comm /proc/$daemon/comm | xargs)" = 'sleep tail' ]
+/// Leaves a `tail` in the session and a `sleep` outside it. Waits until both have their names.
+const LEAVES_WORK: &str = r#"tail -f /dev/null & work=$!; setsid sleep 1000 & daemon=$!
+    until [ "$(cat /proc/$work/comm /proc/$daemon/comm | xargs)" = 'tail sleep' ]
     do sleep 0.1; done
     "#;
 
@@ -91,21 +91,9 @@ fn job_whose_work_in_the_background_is_stopped_is_no_success() {
         assert_eq!(stdout(&output), "unset\n");
         let messages = stderr(&output);
         let hint = messages.lines().find(|line| line.contains("hint:")).unwrap();
-        assert!(hint.contains("sleep") && !hint.contains("tail"), "{hint}");
+        assert!(hint.contains("tail") && !hint.contains("sleep"), "{hint}");
         assert!(!messages.contains("LEASELOCK_DONE_FILE"), "{messages}");
     }
-}
-
-#[test]
-fn daemon_does_not_change_the_exit_code_of_a_plain_run() {
-    let sandbox = Sandbox::new();
-    let options = ["run", "--ttl=3m", "--kill-grace=1m"];
-
-    let output =
-        sandbox.output(&[&options[..], &["a", "--", "sh", "-c", "setsid sleep 1000 &"]].concat());
-
-    assert_code(&output, 0);
-    assert!(stderr(&output).contains("left in the background"), "{output:?}");
 }
 
 #[test]

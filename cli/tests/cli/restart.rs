@@ -129,7 +129,7 @@ fn run_does_not_list_the_processes_of_the_host() {
     require("strace");
     let sandbox = Sandbox::new();
     let strace = ["strace", "-f", "-o", "calls", "-e", "trace=openat"];
-    let run = ["run", "a", "--", "sh", "-c", "setsid sleep 60 & sleep 0.3"];
+    let run = ["run", "a", "--", "sh", "-c", "setsid sleep 1 & sleep 0.3"];
     assert_code(&finish(&mut under(&sandbox, &strace, &run)), 0);
     let calls = fs::read_to_string(sandbox.file("calls")).unwrap();
     assert!(calls.contains("/children\"") && !calls.contains("\"/proc\""), "{calls}");

@@ -90,11 +90,24 @@ fn job_that_answers_a_key_with_0_is_not_done() {
 #[test]
 fn control_c_is_remembered_although_a_daemon_has_to_be_killed() {
     let sandbox = Sandbox::new();
-    let daemon = "setsid sh -c 'trap \"\" TERM; echo > up; exec sleep 1000' >/dev/null 2>&1 &";
+    let daemon = "setsid sh -c 'trap \"\" TERM; echo $$ > up; exec sleep 1000' >/dev/null 2>&1 &";
     let script = format!("{daemon} until [ -e up ]; do sleep 0.1; done; {POLITE}");
     let call = ["run", "--once", "--kill-grace=0s", "a", "--", "sh", "-c", &script];
 
     assert_eq!(interrupt(&sandbox, at_terminal(&sandbox, &call), CONTROL_C), Some(122));
+    assert_interrupted(&sandbox, "a");
+    assert!(!lives(pid_in(&sandbox.file("up"))));
+}
+
+#[test]
+fn control_c_stops_a_job_under_setsid_wait() {
+    let sandbox = Sandbox::new();
+    let job = "echo $$ > pid; echo > ready; exec sleep 1000";
+    let call = ["run", "--once", "a", "--", "setsid", "--wait", "sh", "-c", job];
+
+    assert_eq!(interrupt(&sandbox, at_terminal(&sandbox, &call), CONTROL_C), None);
+
+    assert!(!lives(pid_in(&sandbox.file("pid"))));
     assert_interrupted(&sandbox, "a");
 }
 
@@ -183,7 +196,8 @@ fn control_c_in_an_inner_run_is_no_success_of_the_outer_key() {
 #[test]
 fn control_c_that_ends_only_background_work_is_no_success() {
     let sandbox = Sandbox::new();
-    let script = "echo $$ > pid; env --default-signal=INT sh -c 'echo > ready; exec sleep 1000' &";
+    let script =
+        "echo $$ > pid; env --default-signal=INT sh -c 'echo > ready; exec tail -f /dev/null' &";
     let call = ["run", "--once", "--ttl=3m", "--kill-grace=1m", "a", "--", "sh", "-c", script];
     let run = at_terminal(&sandbox, &call);
     let child = pid_in(&sandbox.file("pid"));

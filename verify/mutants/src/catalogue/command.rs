@@ -27,12 +27,24 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "daemon-undoes-success",
         mistake: "a command that has succeeded runs again because it has left a daemon",
-        caught_by: Rust("cli", "daemons::daemon_is_stopped_without_a_say_in_the_outcome"),
+        caught_by: Rust("cli", "daemons::daemon_of_a_success_runs_on"),
         edits: &[replace(
-            "cli/src/watchdog/enforcer.rs",
-            "in the background\");\n            if «has_work»",
+            "cli/src/watchdog/process_tree.rs",
+            "may_work && «is_in_our_session(process)»",
             "true",
         )],
+    },
+    Mutant {
+        name: "daemon-of-success-stopped",
+        mistake: "a job counts as done although the daemon that finishes its work was stopped",
+        caught_by: Rust("cli", "daemons::daemon_is_not_named_with_quiet"),
+        edits: &[replace("cli/src/watchdog/enforcer.rs", "policy.leaves_daemons()", "false")],
+    },
+    Mutant {
+        name: "left-work-repeats",
+        mistake: "every host repeats a job that leaves a helper in its session",
+        caught_by: Rust("cli", "given_up::work_is_not_repeated_until_forget_or_the_hinted_limit"),
+        edits: &[replace("cli/src/supervisor/term.rs", "child.would_end_alike()", "false")],
     },
     Mutant {
         name: "control-c-is-success",
@@ -51,7 +63,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "setsid-is-success",
-        mistake: "a job that setsid has detached is stopped, and counts as done",
+        mistake: "a job that setsid has detached runs without the lock, and counts as done",
         caught_by: Rust("cli", "daemons::setsid_as_the_program_is_refused_unless_it_waits"),
         edits: &[replace(
             "cli/src/commands/run/setsid.rs",
@@ -90,7 +102,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     // Reintroduces the bug fixed in 07706f54.
     Mutant {
         name: "hanging-item-not-failed",
-        mistake: "every worker tries an item that hangs or leaves processes running",
+        mistake: "an item that hangs or leaves processes running counts as merely interrupted",
         caught_by: Rust("cli", "each::item_that_leaves_processes_running_has_failed"),
         edits: &[replace("cli/src/supervisor/term.rs", "child.item_end()", "child.work_end()")],
     },
