@@ -249,17 +249,18 @@ install_prometheus() {
     )
 }
 
-# Unpacks Debian's cron into target/cron. Installing it would start the daemon.
-install_cron() (
-    local folder=$repository/target/cron
-    is_installed "$folder" cron && return
+# Unpacks Debian packages into target/FOLDER, without their dependencies. Installing them would start their daemons.
+from_debian() ( # folder packages…
+    local folder=$repository/target/$1 package
+    shift
+    is_installed "$folder" "$@" && return
     rm -rf "$folder"
     mkdir -p "$folder"
     cd "$folder" || exit
     ((EUID != 0)) || apt-get update >/dev/null
-    apt-get download cron
-    dpkg-deb --extract cron_*.deb .
-    mark_installed "$folder" cron
+    apt-get download "$@"
+    for package in *.deb; do dpkg-deb --extract "$package" .; done
+    mark_installed "$folder" "$@"
 )
 
 # Puts a `wine` wrapper first on PATH that disables address randomisation for Wine and all its children. Otherwise Linux

@@ -62,6 +62,23 @@ programs() {
     )
 }
 
+# Requires Debian or Ubuntu.
+step daemons "Runs exim, git, pg_ctl, gpg, ssh and npm, which leave processes behind, under run --once" \
+    suite=interop packages="git gnupg openssh-client procps util-linux"
+daemons() {
+    if ! unshare --map-root-user --mount unshare --map-user=1000 true 2>/dev/null; then
+        left_out+=("the programs that leave processes behind, which need namespaces that this host does not allow")
+        return
+    fi
+    build
+    (
+        from_conda postgres postgresql==18.6
+        install_node
+        from_debian servers exim4-daemon-light libgnutls-dane0 libidn12 libnsl2 libunbound8 libwrap0 openssh-server
+        run_interop test_daemons.py -n 4
+    )
+}
+
 step object-keys "Reads and lists the keys of fenced objects with boto3, Azure's SDK, pyarrow and obstore" \
     suite=interop emulators="minio azurite"
 object-keys() {
@@ -244,7 +261,7 @@ schedulers() {
         left_out+=("Debian's cron, which needs a mount namespace that this host does not allow")
     fi
     build_targets --example periods
-    install_cron
+    from_debian cron cron
     run_interop test_schedulers.py "${options[@]}"
 }
 
