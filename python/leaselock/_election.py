@@ -6,6 +6,7 @@ from ._asyncio import Cancellation, cancel_and_wait
 from ._caller import Caller
 from ._calls import Items, wait, wait_async
 from ._guard import LockSpec
+from ._lease import enclosing_locks, refuse_if_lost
 from ._lock import Lock
 from ._public_names import created_by, keep_first_namespace, public
 from .errors import Lost
@@ -107,6 +108,7 @@ class Election(Lock):
                 # the work. Don't campaign after a shutdown or a stop either.
                 is_own_loss = isinstance(error, Lost) and error.reason != "released" and guard.loss is not None
                 if is_own_loss and not (stop and stop.is_set()):
+                    refuse_if_lost(enclosing_locks())
                     continue
                 raise
 

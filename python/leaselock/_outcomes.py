@@ -15,7 +15,7 @@ def mark_for(exception: object) -> tuple[bool, str]:
     # Stop requests such as `KeyboardInterrupt`, `CancelledError` and `GeneratorExit` derive directly from
     # `BaseException`, so that `except Exception` doesn't catch them. Only an `Exception` counts as a failure here.
     if not isinstance(exception, SystemExit):
-        return issubclass(kind, Exception), kind.__name__
+        return issubclass(kind, Exception) and not is_successful_click_exit(exception), kind.__name__
 
     # Exit code 0 says nothing about the work, because many programs handle SIGTERM with `sys.exit(0)`.
     if exception.code is None or exception.code == 0:
@@ -23,6 +23,14 @@ def mark_for(exception: object) -> tuple[bool, str]:
     # If the code isn't an integer, Python prints it and exits with 1.
     code = int(exception.code) if isinstance(exception.code, int) else 1
     return True, f"{kind.__name__} with exit code {code}"
+
+
+def is_successful_click_exit(exception: object) -> bool:
+    """Return True for `Exit(0)`, which click and typer turn into `sys.exit(0)`. Each has its own class."""
+    if not any([kind.__name__ == "Exit" for kind in type(exception).__mro__]):
+        return False
+    code = getattr(exception, "exit_code", 1)
+    return not code or isinstance(code, str)  # `ExitIsFailure` replaces the 0 with a message.
 
 
 def message_of(exception: object) -> str:

@@ -12,6 +12,7 @@ import functools
 import itertools
 
 from ._arguments import DICTS
+from ._asyncio import shield_from_anyio
 from ._caller import get_if_imported
 from ._unstored import Unstored
 
@@ -166,13 +167,15 @@ async def _result_of_thread(future: Future[T]) -> T:
     cancellation afterwards.
     """
     import asyncio
+    import contextlib
 
     waiting = asyncio.wrap_future(future)
+    with contextlib.suppress(asyncio.CancelledError):
+        await asyncio.wait({waiting})
+    future.cancel()
     while not waiting.done():
-        try:
+        with shield_from_anyio(), contextlib.suppress(asyncio.CancelledError):
             await asyncio.wait({waiting})
-        except asyncio.CancelledError:
-            future.cancel()
     return waiting.result()
 
 

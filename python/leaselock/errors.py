@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 class LeaselockError(Exception):
     """The base class of all leaselock errors."""
 
-    #: True if this call ran the work of a `Once`, and the work returned before the error. `result` is then safe to use.
+    #: True if this call ran the work of a `Once`, and the work returned before the error. `result` then holds what it
+    #: returned, which may be partial if a guard had told it to stop.
     has_result: bool = False
     #: The work's return value, such as a payment receipt.
     result: object = None

@@ -43,6 +43,7 @@ if sys.platform == "win32":
         "test_credential_files.py",
         "test_credentials.py",
         "test_decorator_order.py",
+        "test_endings.py",
         "test_file_descriptors.py",
         "test_greenlets.py",
         "test_json_form.py",

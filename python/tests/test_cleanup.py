@@ -1,9 +1,12 @@
 """Cancelled async work finishes its cleanup under the lease, and nothing keeps running after the lease is lost."""
 
 import asyncio
+import contextlib
+import threading
 
 import anyio
 import anyio.lowlevel
+import anyio.to_thread
 import pytest
 from conftest import FAST_RENEWAL, PATIENCE
 
@@ -18,6 +21,7 @@ def run(main):
 CALLS = {
     "lock": (1, lambda store, work: store.lock("x")(work)()),
     "once": (1, lambda store, work: store.once("x").run_async(work)),
+    "once in a lock": (1, lambda store, work: store.lock("y")(store.once("x")(work))()),
     "each": (1, lambda store, work: store.each("x").run_async("a b".split(), lambda _: work())),
     "each at once": (
         3,
@@ -56,27 +60,66 @@ def test_cleanup_ends_although_anyio_repeats_its_cancellation(store, form):
     run(main())
 
 
-@pytest.mark.parametrize(("is_shield_outside", "expected"), [(True, 1), (False, 2)])
-def test_shield_of_anyio_protects_a_payment_only_around_the_whole_call(store, is_shield_outside, expected):
-    charges = []
+@pytest.mark.parametrize("form", ["once", "each", "each at once", "once in a lock"])
+@pytest.mark.parametrize("shield", ["scope", "thread"])
+def test_work_that_finishes_inside_a_shield_of_anyio_is_done(store, form, shield):
+    count, call = CALLS[form]
+    begun, finished = [], []
 
+    async def main():
+        scope, is_cancelled = anyio.CancelScope(), threading.Event()
+
+        async def cancel():
+            while len(begun) < count:
+                await asyncio.sleep(0.001)
+            scope.cancel()
+            for _ in range(100):
+                await asyncio.sleep(0)
+            is_cancelled.set()
+
+        async def pay():
+            if shield == "thread":
+                await anyio.to_thread.run_sync(lambda: begun.append(True) or is_cancelled.wait(PATIENCE))
+            else:
+                begun.append(True)
+                with anyio.CancelScope(shield=True):
+                    await asyncio.shield(cancelling)
+            finished.append(True)
+
+        cancelling = asyncio.ensure_future(cancel())
+        with scope:
+            await call(store, pay)
+        assert scope.cancelled_caught and len(finished) == count
+
+    run(main())
+    assert [store.once(key).inspect()["state"] for key in ["x", "x/a", "x/b", "x/c"]].count("done") == count
+
+
+@pytest.mark.parametrize("cancel", ["anyio", "anyio, caught by the work", "asyncio", "both"])
+def test_work_that_a_cancellation_reaches_is_not_done(store, cancel):
     async def main():
         scope = anyio.CancelScope()
 
-        @store.once("pay")
-        async def pay():
-            with anyio.CancelScope(shield=True):
-                charges.append(True)
+        async def work():
+            if cancel != "asyncio":
                 scope.cancel()
+            with (
+                anyio.CancelScope(shield=cancel in ("asyncio", "both")),
+                contextlib.suppress(*[asyncio.CancelledError] * ("caught" in cancel)),
+            ):
                 for _ in range(100):
-                    await anyio.lowlevel.checkpoint()
+                    await asyncio.sleep(0)
+                timeout.reschedule(0)
+                await anyio.sleep_forever()
 
-        with scope, anyio.CancelScope(shield=is_shield_outside):
-            await pay()
-        await pay()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(None) as timeout:
+                with scope:
+                    await store.once("x").run_async(work)
+        assert timeout.expired() == (cancel in ("asyncio", "both"))
 
     run(main())
-    assert len(charges) == expected
+    assert store.once("x", timeout=PATIENCE).run(lambda: "again") == "again"
 
 
 def test_second_cancellation_of_asyncio_reaches_the_cleanup(store):

@@ -66,10 +66,13 @@ def test_work_that_its_guard_told_to_stop_is_not_done(fake, form, question):
             steps.append(1)
             if len(steps) == 4:
                 fake.lose_lease("job/a")
+        return "4 rows"
 
     with pytest.raises(leaselock.ItemsFailed if form == "each" else leaselock.Lost) as raised:
         FORMS[form](fake.store, work)
-    assert len(steps) == 4 and not raised.value.has_result
+    lost = raised.value.__cause__ if form == "each" else raised.value
+    assert len(steps) == 4 and (lost.reason, lost.has_result) == ("broken", True)
+    assert lost.result == (None if form == "each" else "4 rows")  # A batch discards its items' results.
     assert not is_done(fake.store)
 
 
@@ -103,7 +106,7 @@ def test_work_that_an_enclosing_guard_told_to_stop_is_not_done(fake, form, quest
 
     with pytest.raises(leaselock.Lost) as raised, fake.store.election("outer") as outer:
         FORMS[form](fake.store, work)
-    assert raised.value.reason == reason and not raised.value.has_result
+    assert raised.value.reason == reason and raised.value.has_result
     assert not is_done(fake.other_process)
 
 
@@ -132,9 +135,9 @@ def test_batch_ends_when_an_enclosing_guard_tells_its_work_to_stop(fake, is_asyn
 
 def test_work_that_an_enclosing_lock_object_told_to_stop_is_not_done(fake):
     lock = fake.store.lock("outer")
-    with pytest.raises(leaselock.Lost), lock:
-        fake.lose_lease("outer")
-        fake.store.once("job/a").run(lambda: lock.is_held)
+    with pytest.raises(leaselock.Lost) as raised, lock:
+        fake.store.once("job/a").run(lambda: fake.lose_lease("outer") or lock.is_held)
+    assert raised.value.result is False
     assert not is_done(fake.store)
 
 

@@ -8,7 +8,7 @@ import threading
 from pathlib import Path
 
 import pytest
-from conftest import PATIENCE, unix_only
+from conftest import PATIENCE
 
 # check.sh copies `docs` next to the tests.
 DOCS = next(folder / "docs" for folder in Path(__file__).parents if (folder / "docs").is_dir())
@@ -170,27 +170,3 @@ def test_control_lets_a_late_upload_overwrite_the_next_holder(store, fails, prec
     code = re.sub(precaution, replacement, WITH_TASKS)
 
     assert asyncio.run(writes_after_late_upload(store, code, fails, is_control=True)) == [b"second", b"first"]
-
-
-@unix_only
-@pytest.mark.parametrize(("shield", "expected_charges"), [("around", 1), ("inside", 2)])
-def test_shield_of_anyio_protects_a_payment_only_around_the_call(store, shield, expected_charges):
-    import anyio
-
-    charges = []
-
-    async def charge(request):
-        with anyio.CancelScope(shield=shield == "inside"):
-            charges.append("paid")
-            request.cancel()
-            # The cancellation takes a few iterations of the event loop to arrive.
-            for _ in range(100):
-                await asyncio.sleep(0)
-
-    async def main():
-        for _ in range(2):
-            with anyio.CancelScope() as request, anyio.CancelScope(shield=shield == "around"):
-                await store.once("pay", timeout=PATIENCE).run_async(charge, request)
-
-    asyncio.run(main())
-    assert len(charges) == expected_charges
