@@ -41,12 +41,21 @@ test("a shutdown leaves the lock to a block of await using", async (t) => {
   assert.equal((await lastHold(other.lock("a"))).ended, "interrupted");
 });
 
-test("a shutdown releases a guard from acquire at once", async (t) => {
+test("a shutdown leaves a guard's lock held until the program releases it", async (t) => {
   const [store, other] = twoProcesses(t);
-  const guard = await store.lock("a").acquire();
+  const detached = await (await other.lock("c", { autoRenew: false }).acquire()).detach();
+  const guards = [
+    await store.lock("a").acquire(),
+    await store.election("b").tryAcquire(),
+    await store.lock("c").resume(detached.holder),
+  ];
 
   await store.shutdown();
 
-  assert.equal(guard.isHeld, false);
-  assert.equal((await other.lock("a").inspect()).state, "free");
+  for (const guard of guards) {
+    assert.equal(guard.isHeld, false);
+    assert.equal((await other.lock(guard.name).inspect()).state, "held");
+    await assert.rejects(guard.release(), LeaselockError);
+    assert.equal((await other.lock(guard.name).inspect()).state, "free");
+  }
 });

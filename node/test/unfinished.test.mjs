@@ -1,14 +1,12 @@
 // Tests that work which returns or exits without having finished isn't a success, and that finished work is.
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
-import { spawnSync } from "node:child_process";
-import { once as event } from "node:events";
-import { createServer } from "node:http";
+import { spawn, spawnSync } from "node:child_process";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { inspect } from "node:util";
-import { open } from "leaselock";
+import { LostError, open } from "leaselock";
 import { directory, fakeStore, gate, never, withCode } from "./support.mjs";
 
 /** Each runs `work(run)` under the key "job/a", with a single attempt. */
@@ -20,6 +18,11 @@ const forms = {
 
 async function isDone(store) {
   return (await store.once("job/a").inspect()).state === "done";
+}
+
+/** Returns whether a call rejected because of `signal`. A batch throws the reason itself. */
+function isFor(error, signal) {
+  return (error.cause ?? error) === signal.reason;
 }
 
 function passes(check) {
@@ -58,11 +61,11 @@ for (const [name, form] of Object.entries(forms)) {
     assert.equal(await isDone(fake.store), false);
   });
 
-  const questions = { check: ({ check }) => passes(check) };
-  if (name !== "once") {
-    questions.aborted = ({ signal }) => !signal.aborted;
-    questions.throwIfAborted = ({ signal }) => passes(() => signal.throwIfAborted());
-  }
+  const questions = {
+    check: ({ check }) => passes(check),
+    aborted: ({ signal }) => !signal.aborted,
+    throwIfAborted: ({ signal }) => passes(() => signal.throwIfAborted()),
+  };
   for (const [question, mayGoOn] of Object.entries(questions)) {
     test(`${name}: work that ${question} told to stop is not done`, async (t) => {
       const { store } = fakeStore(t);
@@ -70,32 +73,64 @@ for (const [name, form] of Object.entries(forms)) {
       const steps = [];
       const work = loop(steps, mayGoOn, () => stop.abort());
 
-      await assert.rejects(form(store, work, { signal: stop.signal }), (error) => error === stop.signal.reason);
+      await assert.rejects(form(store, work, { signal: stop.signal }), (error) => isFor(error, stop.signal));
 
       assert.equal(steps.length, 4);
       assert.equal((await store.once("job/a").inspect()).history.at(-1).ended, "interrupted");
     });
   }
 
-  test(`${name}: a payment is recorded although fetch and a timer have read the aborted signal`, async (t) => {
-    const server = createServer((_, response) => response.end()).listen(0, "127.0.0.1");
-    t.after(() => server.close());
-    await event(server, "listening");
+  test(`${name}: work that an inner guard told to stop, for the work's own signal, is not done`, async (t) => {
     const { store } = fakeStore(t);
     const stop = new AbortController();
-    const failures = [];
-    const pay = async ({ signal }) => {
-      stop.abort();
-      await fetch(`http://127.0.0.1:${server.address().port}`, { signal }).catch(({ name }) => failures.push(name));
-      await setTimeout(1, 0, { signal }).catch(({ name }) => failures.push(name));
-    };
+    const inner = loop([], questions.aborted, () => stop.abort());
+    const work = ({ signal }) => store.lock("inner").run(inner, { signal });
+
+    await assert.rejects(form(store, work, { signal: stop.signal }), (error) => isFor(error, stop.signal));
+
+    assert.equal(await isDone(store), false);
+  });
+
+  test(`${name}: aborted work that only watches its signal is done`, async (t) => {
+    const { store } = fakeStore(t);
+    const stop = new AbortController();
+    let seen;
+    const pay = (run) =>
+      store.lock("inner").run(
+        () => {
+          const before = inspect(run.signal);
+          stop.abort("deployment");
+          seen = [before, inspect(run.signal), run.signal.reason];
+          inspect(run, { getters: true });
+        },
+        { signal: run.signal },
+      );
 
     // A batch rejects after any abort.
     await form(store, pay, { signal: stop.signal }).catch((error) => assert.equal(name, "each", error));
 
-    assert.deepEqual(failures, ["AbortError", "AbortError"]);
+    assert.deepEqual(seen, ["AbortSignal { aborted: false }", "AbortSignal { aborted: true }", "deployment"]);
     assert.equal(await isDone(store), true);
   });
+
+  for (const fails of [false, true]) {
+    test(`${name}: work that ${fails ? "fails" : "succeeds"} leaves its daemon and its timer running`, async (t) => {
+      const { store } = fakeStore(t);
+      let daemon;
+      const work = () => {
+        daemon = spawn("cat", { detached: true });
+        const timer = setInterval(() => {}, 1000);
+        t.after(() => daemon.kill() && clearInterval(timer));
+        if (fails) throw new RangeError("declined");
+      };
+
+      await (fails ? assert.rejects(form(store, work)) : form(store, work));
+
+      assert.equal(await isDone(store), !fails);
+      daemon.stdin.write("alive");
+      assert.equal(String((await daemon.stdout[Symbol.asyncIterator]().next()).value), "alive");
+    });
+  }
 
   test(`${name}: a payment is recorded although a listener and a monitor have asked`, async (t) => {
     const fake = fakeStore(t);
@@ -175,17 +210,52 @@ for (const [name, form] of Object.entries(forms)) {
   }
 }
 
-test("once: a payment is recorded although an HTTP client has read the aborted signal", async (t) => {
-  const { store } = fakeStore(t);
-  const stop = new AbortController();
-  const client = async ({ signal }) => (signal.aborted ? "not sent" : "sent");
-  const pay = (run) => {
-    stop.abort();
-    return client(run);
-  };
+for (const name of ["once", "oncePer"]) {
+  test(`${name}: the error of aborted work that returned has its result, and the signal's reason doesn't`, async (t) => {
+    for (const reason of [undefined, new RangeError("deployment"), "deployment"]) {
+      const { store } = fakeStore(t);
+      const stop = new AbortController();
+      const pay = ({ signal }) => {
+        stop.abort(reason);
+        return signal.aborted && "receipt 7";
+      };
 
-  assert.equal(await forms.once(store, pay, { signal: stop.signal }), "not sent");
-  assert.equal(await isDone(store), true);
+      const error = await forms[name](store, pay, { signal: stop.signal }).catch((error) => error);
+
+      assert.deepEqual([error.name, error.result], ["AbortError", "receipt 7"]);
+      assert.equal(error.cause, stop.signal.reason);
+      assert.equal(stop.signal.reason.result, undefined);
+      assert.match(error.message, /will run again/);
+      assert.doesNotMatch(inspect(error), /receipt 7/);
+      assert.equal(await forms[name](store, ({ attempt }) => attempt), 2);
+    }
+  });
+}
+
+for (const [name, form] of Object.entries(forms)) {
+  test(`${name}: the error of lost work that returned has its result`, async (t) => {
+    const fake = fakeStore(t);
+    const pay = async (run) => {
+      await fake.loseLease("job/a");
+      return !run.isHeld && "receipt 7";
+    };
+
+    const error = await form(fake.store, pay).catch((error) => (name === "each" ? error.cause : error));
+
+    assert.ok(error instanceof LostError && error.cause instanceof LostError);
+    assert.deepEqual([error.reason, error.result], ["broken", "receipt 7"]);
+  });
+}
+
+test("the result reaches the caller through the lost lock that told the work to stop", async (t) => {
+  const fake = fakeStore(t);
+  const pay = (guard) =>
+    forms.once(fake.store, async () => {
+      await fake.loseLease("outer");
+      return !guard.isHeld && "receipt 7";
+    });
+
+  await assert.rejects(fake.store.lock("outer").run(pay), { code: "Lost", result: "receipt 7" });
 });
 
 test("a run that an earlier run's timer starts doesn't keep the ended runs", async (t) => {
@@ -205,34 +275,29 @@ test("a run that an earlier run's timer starts doesn't keep the ended runs", asy
   assert.equal(Math.max(...mock.calls.map((call) => call.arguments[0].length)), 1);
 });
 
-for (const name of ["oncePer", "each"]) {
+for (const name of Object.keys(forms)) {
   const readers = {
     "a lock": (store, signal) => store.lock("mail").run(never, { signal }),
     "a key": (store, signal) => store.once("mail").run(never, { signal }),
     "a batch": (store, signal) => store.each("mail").run([1], never, { signal }),
     "an election": (store, signal) => store.election("mail").lead(never, { signal }),
     "an observer": (store, signal) => store.election("mail").observe({ signal }).next(),
-    "fetch without stack traces": async (_, signal) => {
-      const { stackTraceLimit } = Error;
-      Error.stackTraceLimit = 0;
-      try {
-        await fetch("data:,", { signal });
-      } finally {
-        assert.equal(Error.stackTraceLimit, 0);
-        Error.stackTraceLimit = stackTraceLimit;
-      }
-    },
+    fetch: (_, signal) => fetch("data:,", { signal }),
+    "a timer": (_, signal) => setTimeout(1, 0, { signal }),
   };
   for (const [reader, read] of Object.entries(readers)) {
-    test(`${name}: work is recorded although ${reader} has read the aborted signal`, async (t) => {
+    test(`${name}: work is not done if ${reader} has refused its aborted signal`, async (t) => {
       const fake = fakeStore(t);
-
-      await forms[name](fake.store, async ({ signal }) => {
+      let refusal;
+      const work = async ({ signal }) => {
         await fake.loseLease("job/a");
-        await assert.rejects(read(fake.store, signal), withCode("Lost"));
-      });
+        refusal = await read(fake.store, signal).catch((error) => error.cause ?? error);
+      };
 
-      assert.equal(await isDone(fake.store), true);
+      await assert.rejects(forms[name](fake.store, work), withCode(name === "each" ? "ItemsFailed" : "Lost"));
+
+      assert.ok(refusal instanceof LostError);
+      assert.equal(await isDone(fake.store), false);
     });
   }
 }
@@ -277,9 +342,7 @@ const asks = {
 };
 for (const [name, form] of Object.entries(forms)) {
   for (const [question, ask] of Object.entries(asks)) {
-    const counts = name !== "once" || question !== "aborted";
-
-    test(`${name}: ${question} of a lost enclosing guard ${counts ? "counts" : "doesn't count"}`, async (t) => {
+    test(`${name}: ${question} of a lost enclosing guard counts`, async (t) => {
       const fake = fakeStore(t);
       const guard = await fake.store.lock("outer").acquire();
       const work = loop(
@@ -288,13 +351,11 @@ for (const [name, form] of Object.entries(forms)) {
         () => fake.loseLease("outer"),
       );
 
-      const outcome = form(fake.store, work);
+      await assert.rejects(form(fake.store, work), (error) => isFor(error, guard.signal));
 
-      if (counts) await assert.rejects(outcome, (error) => error === guard.signal.reason);
-      else await outcome;
       const { history } = await fake.store.once("job/a").inspect();
-      assert.equal(history.at(-1)?.ended === "interrupted", counts);
-      assert.equal(await isDone(fake.store), !counts);
+      assert.equal(history.at(-1).ended, "interrupted");
+      assert.equal(await isDone(fake.store), false);
     });
   }
 

@@ -5,7 +5,6 @@
 // checks on options are left to the Rust core.
 
 import { type ErrorCode, LeaselockError } from "./errors.js";
-import { isAborted } from "./questions.js";
 
 /** Validates a value and returns it in the form the addon expects. `what` names the argument or option in errors. */
 export type Check<T> = (value: unknown, what: string) => T;
@@ -78,8 +77,7 @@ export function checkFunction(value: unknown, what: string): (...args: unknown[]
 /** Like `fetch`, accepts null and signals from other realms. */
 export function checkSignal(value: unknown, what: string): AbortSignal | undefined {
   if (value === null) return undefined;
-  const { addEventListener, removeEventListener } = Object(value);
-  const aborted: unknown = isAborted(Object(value));
+  const { aborted, addEventListener, removeEventListener } = Object(value);
   const isSignal =
     typeof aborted === "boolean" && typeof addEventListener === "function" && typeof removeEventListener === "function";
   return isSignal ? (value as AbortSignal) : invalid(what, "an AbortSignal", value);

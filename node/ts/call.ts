@@ -4,7 +4,6 @@ import { addAbortListener } from "node:events";
 import { callAddon } from "./errors.js";
 import { collectEventsIfWanted, publishEvents } from "./events.js";
 import { type NativeCall, native } from "./native.js";
-import { isAborted } from "./questions.js";
 import { emitWarnings, listenForWarnings } from "./warnings.js";
 
 interface WaitOptions {
@@ -20,7 +19,7 @@ interface WaitOptions {
  * Write `return await call(…)`, because an error's stack trace only includes callers that are suspended in an `await`.
  */
 export async function call<T>(start: () => NativeCall<T>, { signal, isWeak }: WaitOptions = {}): Promise<T> {
-  if (isAborted(signal)) throw signal?.reason;
+  if (signal?.aborted) throw signal.reason;
   collectEventsIfWanted();
   const operation = callAddon(start);
 
@@ -32,7 +31,7 @@ export async function call<T>(start: () => NativeCall<T>, { signal, isWeak }: Wa
 
     let isCancelled = false;
     for (;;) {
-      if (!isCancelled && isAborted(signal)) {
+      if (!isCancelled && signal?.aborted) {
         isCancelled = true;
         callAddon(() => operation.cancel());
       }
@@ -72,7 +71,7 @@ function notifyListeners(this: AbortSignal): void {
  * therefore add a single real listener per signal.
  */
 export function onAbort(signal: AbortSignal | undefined, listener: () => void): () => void {
-  if (!signal || isAborted(signal)) return () => {};
+  if (!signal || signal.aborted) return () => {};
 
   const listeners = listenersOf.get(signal) ?? new Set();
   listenersOf.set(signal, listeners);

@@ -62,7 +62,7 @@ export class LeaselockError extends Error {
   readonly code: ErrorCode;
   /**
    * The value that a `Once`'s work returned in this call, if it returned before the error occurred. Test for it with
-   * `"result" in error`.
+   * `"result" in error`. If the work was told to stop, the value may be partial.
    */
   declare readonly result?: unknown;
 

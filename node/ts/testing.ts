@@ -140,7 +140,7 @@ export class FakeStore implements AsyncDisposable {
   /**
    * Ends any outage, and calls `shutdown` on `store` and `otherProcess`. Neither can be used afterwards.
    *
-   * Work that's still running keeps its lock or key until it ends, and this call doesn't wait for it.
+   * Running work and unreleased guards keep their locks and keys, and this call doesn't wait for them.
    */
   async close(): Promise<void> {
     this.endOutage();
