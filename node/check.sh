@@ -55,7 +55,7 @@ run_tests() { # files…
 shopt -s extglob
 if [[ $mode == --slow ]]; then
     run_tests test/payment-service.test.mjs
-    test/hazards/run.sh node runners
+    test/hazards/run.sh node runners clients
 else
     npm run --silent lint
     npx tsc --project test

@@ -4,7 +4,7 @@
 # Build it with node/check.sh first. Set LEASELOCK_TEST_MINIO with localstack/env.sh, and LEASELOCK_COMMAND to the path
 # of the `leaselock` CLI.
 #
-#   node/test/hazards/run.sh PART…     the parts are node, runners, bun, deno, bundlers and lambda
+#   node/test/hazards/run.sh PART…     the parts are node, runners, clients, bun, deno, bundlers and lambda
 #
 # Set LEASELOCK_PATTERN to select tests by name.
 set -euo pipefail
@@ -29,7 +29,7 @@ test_in_project() ( # folder file
 )
 
 export LEASELOCK_COMMAND=${LEASELOCK_COMMAND:-$repository/target/debug/leaselock}
-from_npm node-neighbours @aws-sdk/credential-provider-process@3.972.97 jest@30.5.2 vitest@5.1.2
+from_npm node-neighbours @aws-sdk/credential-provider-process@3.972.97 axios@1.23.0 jest@30.5.2 vitest@5.1.2
 
 for part; do
     case $part in
@@ -38,6 +38,9 @@ for part; do
             ;;
         runners)
             test_in_project node-neighbours runners.test.mjs
+            ;;
+        clients)
+            test_in_project node-neighbours clients.test.mjs
             ;;
         bun | deno)
             from_npm other-runtimes bun@1.5.0 deno@2.9.10

@@ -679,6 +679,40 @@ hazard(
   },
 );
 
+// --- finished work
+
+hazard("work that reads its aborted signal runs again, and work that prints it is done", async ({ start }) => {
+  const scene = start(async ({ store, name, outcome }) => {
+    const seen = {};
+    for (const [kind, use] of Object.entries({ read: (signal) => signal.aborted, print: console.log })) {
+      const stop = new AbortController();
+      const once = store.once(`${name}/${kind}`);
+      const work = ({ signal }) => {
+        stop.abort();
+        use(signal);
+        return "first";
+      };
+      seen[kind] = [await outcome(() => once.run(work, { signal: stop.signal })), await once.run(() => "second")];
+    }
+    return seen;
+  });
+  assert.deepEqual(await scene.result(), { read: ["AbortError", "second"], print: ["fine", "first"] });
+});
+
+hazard("work whose process is killed runs again", async ({ start }) => {
+  const scene = start(
+    ({ store, name, input, tell, serveForever }) =>
+      store.once(name, input).run(() => {
+        tell("working");
+        return serveForever();
+      }),
+    { input: short },
+  );
+  await scene.hear("working");
+  scene.kill("SIGKILL");
+  assert.equal(await rival.once(scene.name).run(({ attempt }) => attempt), 2);
+});
+
 // --- results and names
 
 hazard(
