@@ -88,7 +88,7 @@ const REMOVE_DIRECTORY: &str = r#"rmdir "${LEASELOCK_DONE_FILE%/*}""#;
 
 /// Returns the two texts that document the done file: its page and `run --help`.
 fn documents() -> [String; 2] {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/tools/once.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/concepts/finished.md");
     [fs::read_to_string(page).unwrap(), stdout(&Sandbox::new().output(&["run", "--help"]))]
 }
 
