@@ -132,4 +132,4 @@ allows_pid_namespaces() {
 }
 
 # The Debian packages that the Rust tests need.
-test_packages="git gpg gpg-agent make tmux openssl strace procps util-linux"
+test_packages="git make tmux openssl strace procps util-linux"

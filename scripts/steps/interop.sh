@@ -64,7 +64,7 @@ programs() {
 
 # Requires Debian or Ubuntu.
 step daemons "Runs exim, git, pg_ctl, gpg, ssh and npm, which leave processes behind, under run --once" \
-    suite=interop packages="git gnupg openssh-client procps util-linux"
+    suite=interop packages="git gpg gpg-agent openssh-client procps util-linux"
 daemons() {
     if ! unshare --map-root-user --mount unshare --map-user=1000 true 2>/dev/null; then
         left_out+=("the programs that leave processes behind, which need namespaces that this host does not allow")
