@@ -13,11 +13,11 @@ use crate::support::{
 };
 
 /// Starts a daemon, then waits for a line on the FIFO `go` without spawning a child. Creates the
-/// file `ran` when it's resumed.
+/// file `ran` when it's resumed. Stops the daemon at the end, or it would keep our pipes open.
 const WORK: &str = "\
 mkfifo go; echo $LEASELOCK_TOKEN > token
 (setsid sleep 600 & echo $! > daemon); trap 'echo > ran' CONT
-exec 3<> go; echo $$ > pid; until read line <&3; do :; done";
+exec 3<> go; echo $$ > pid; until read line <&3; do :; done; kill $(cat daemon)";
 
 fn start(sandbox: &Sandbox, options: &[&str]) -> Running {
     let all = [&["run", "--json", "--ttl", SHORT_TTL_ARG], options, &["a", "--", "sh", "-c", WORK]]

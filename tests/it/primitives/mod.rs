@@ -20,6 +20,7 @@ mod election;
 mod errors_page;
 mod failing_leader;
 mod fencing;
+mod finished;
 mod handoff;
 mod history;
 mod holder_knowledge;
