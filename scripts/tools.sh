@@ -250,7 +250,7 @@ install_prometheus() {
 }
 
 # Unpacks Debian packages into target/FOLDER, without their dependencies. Installing them would start their daemons.
-from_debian() ( # folder packages…
+unpack_from_debian() ( # folder packages…
     local folder=$repository/target/$1 package
     shift
     is_installed "$folder" "$@" && return

@@ -74,7 +74,8 @@ daemons() {
     (
         from_conda postgres postgresql==18.6
         install_node
-        from_debian servers exim4-daemon-light libgnutls-dane0 libidn12 libnsl2 libunbound8 libwrap0 openssh-server
+        unpack_from_debian servers exim4-daemon-light libgnutls-dane0 libidn12 libnsl2 libunbound8 libwrap0 \
+            openssh-server
         run_interop test_daemons.py -n 4
     )
 }
@@ -261,7 +262,7 @@ schedulers() {
         left_out+=("Debian's cron, which needs a mount namespace that this host does not allow")
     fi
     build_targets --example periods
-    from_debian cron cron
+    unpack_from_debian cron cron
     run_interop test_schedulers.py "${options[@]}"
 }
 
