@@ -238,7 +238,8 @@ def _merged(dumped: Any, written: Any) -> Any:
 
     if isinstance(dumped, DICTS) and isinstance(written, DICTS) and len(dumped) == len(written):
         return dict(zip(written, map(_merged, dumped.values(), written.values()), strict=True))
-    if isinstance(dumped, (list, tuple, collections.deque)) and isinstance(written, list) and len(dumped) == len(written):
+    is_sequence = isinstance(dumped, (list, tuple, collections.deque))
+    if is_sequence and isinstance(written, list) and len(dumped) == len(written):
         return list(map(_merged, dumped, written))
     if isinstance(dumped, (set, frozenset)) and isinstance(written, list):  # The order differs between processes.
         if any(isinstance(member, (list, dict)) for member in written):  # It may have been a set too.

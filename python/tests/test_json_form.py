@@ -131,7 +131,9 @@ SECRETS = [
 ]
 
 
-@pytest.mark.parametrize("value", [*SECRETS, model(float, "nan"), Decimal("NaN"), Row(ID, {1}), ({1: "a"},), Row, CLASH])
+@pytest.mark.parametrize(
+    "value", [*SECRETS, model(float, "nan"), Decimal("NaN"), Row(ID, {1}), ({1: "a"},), Row, CLASH]
+)
 def test_result_that_json_would_damage_is_not_stored(store, value):
     with pytest.raises(leaselock.ResultMissing) as raised:
         store.once("x").run(lambda: value)
