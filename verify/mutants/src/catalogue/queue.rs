@@ -308,7 +308,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace(
             "crates/proto/src/machine/acquire/pending.rs",
-            "self.must_report_busy = «true»",
+            "Wait::Try => «was_busy || self.conflicts >= MAX_CONFLICTS»",
             "false",
         )],
     },
