@@ -95,6 +95,33 @@ def test_work_that_finishes_inside_a_shield_of_anyio_is_done(store, form, shield
     assert [store.once(key).inspect()["state"] for key in ["x", "x/a", "x/b", "x/c"]].count("done") == count
 
 
+@pytest.mark.parametrize("form", ["once", "each", "each at once", "once in a lock"])
+def test_shielded_work_whose_subtask_is_cancelled_is_not_done(store, form):
+    async def main():
+        scope, is_cut_short = anyio.CancelScope(), anyio.Event()
+
+        async def upload():
+            try:
+                scope.cancel()
+                await anyio.sleep_forever()
+            finally:
+                is_cut_short.set()
+
+        async def work():
+            async with anyio.create_task_group() as group:
+                group.start_soon(upload)
+                with anyio.CancelScope(shield=True):
+                    await is_cut_short.wait()
+                    await asyncio.sleep(0)
+
+        with scope:
+            await CALLS[form][1](store, work)
+        assert scope.cancelled_caught and is_cut_short.is_set()
+
+    run(main())
+    assert "done" not in [store.once(key).inspect()["state"] for key in ["x", "x/a", "x/b", "x/c"]]
+
+
 @pytest.mark.parametrize("cancel", ["anyio", "anyio, caught by the work", "asyncio", "both"])
 def test_work_that_a_cancellation_reaches_is_not_done(store, cancel):
     async def main():
