@@ -103,7 +103,9 @@ test("an instance that JSON would damage is missing, and the error says where it
   const store = open("memory:///");
   const values = [
     new Date(Number.NaN),
-    ...["[redacted]", "Secret:***", "**********", "****4242", "", "NaN", "-Infinity", null].map((json) => new Wrapper(json)),
+    ...["[redacted]", "Secret:***", "**********", "****4242", "", "NaN", "-Infinity", null].map(
+      (json) => new Wrapper(json),
+    ),
     new Account(),
     new Savings(),
     new (withToJson(Map))(),

@@ -91,6 +91,17 @@ for (const [name, form] of Object.entries(forms)) {
     assert.equal(await isDone(store), false);
   });
 
+  test(`${name}: work that an inner guard told to stop, for the call's signal, is not done`, async (t) => {
+    const { store } = fakeStore(t);
+    const stop = new AbortController();
+    const inner = loop([], questions.aborted, () => stop.abort());
+    const work = () => store.lock("inner").run(inner, { signal: stop.signal });
+
+    await assert.rejects(form(store, work, { signal: stop.signal }), (error) => isFor(error, stop.signal));
+
+    assert.equal(await isDone(store), false);
+  });
+
   test(`${name}: aborted work that only watches its signal is done`, async (t) => {
     const { store } = fakeStore(t);
     const stop = new AbortController();
