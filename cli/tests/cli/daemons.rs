@@ -152,12 +152,15 @@ fn daemon_is_stopped_at_once_by_a_signal_that_rules_out_a_success() {
 #[test]
 fn failed_item_spares_an_earlier_daemon_and_the_child_that_it_orphans() {
     let sandbox = with_daemon();
-    let parent = "exec >/dev/null 2>&1; sh daemon orphan & echo $$ > parent
+    let parent =
+        "exec >/dev/null 2>&1; sh daemon orphan & setsid sh daemon apart & echo $$ > parent
         while [ -e parent ]; do sleep 0.1; done";
     fs::write(sandbox.file("parent.sh"), parent).unwrap();
     let script = "if mkdir first; then
             setsid sh daemon earlier & setsid sh parent.sh &
-            until [ -s earlier ] && [ -s orphan ] && [ -s parent ]; do sleep 0.1; done
+            until [ -s earlier ] && [ -s orphan ] && [ -s apart ] && [ -s parent ]; do
+                sleep 0.1
+            done
         else
             parent=$(cat parent); rm parent
             while [ -e /proc/$parent ]; do sleep 0.1; done
@@ -168,8 +171,8 @@ fn failed_item_spares_an_earlier_daemon_and_the_child_that_it_orphans() {
     let output = start(&sandbox, "each --max-attempts=1 --kill-grace=100ms", script).output();
 
     assert_code(&output, 123);
-    let running = ["earlier", "orphan", "own"].map(|name| runs_on(&sandbox, name));
-    assert_eq!(running, [true, true, false]);
+    let running = ["earlier", "orphan", "apart", "own"].map(|name| runs_on(&sandbox, name));
+    assert_eq!(running, [true, true, true, false]);
 }
 
 #[test]
@@ -195,6 +198,18 @@ fn orphaned_sleep_is_killed_but_a_step_that_follows_a_sleep_is_work() {
 
     assert!(!runs_on(&sandbox, "pid") && sandbox.file("step").exists());
     assert_eq!(stderr(&output), "");
+}
+
+#[test]
+fn orphaned_sleep_is_no_work_whatever_the_options() {
+    let script = "sleep 1000 & echo $! > pid; until grep -qx sleep /proc/$!/comm; do :; done";
+    for option in ["--on-lost=warn", "--kill-grace=0s"] {
+        let sandbox = Sandbox::new();
+
+        assert_code(&sandbox.output(&["run", "--once", option, "a", "--", "sh", "-c", script]), 0);
+
+        assert!(!runs_on(&sandbox, "pid"), "{option}");
+    }
 }
 
 #[test]
