@@ -564,6 +564,7 @@ fn only_zones_on_which_hosts_agree_are_accepted() {
 fn fixed_offset_is_refused_with_the_nearest_names() {
     for (offset, names) in [
         ("+02:00", &[BERLIN, "Europe/Athens", "Etc/GMT-2"][..]),
+        ("+02:00:00", &[BERLIN, "Etc/GMT-2"]),
         ("UTC-5", &[NEW_YORK, "Etc/GMT+5"]),
         ("gmt+0530", &["Asia/Kolkata"]),
         ("+5:45", &["Asia/Kathmandu"]),

@@ -126,7 +126,10 @@ fn parse_offset(text: &str) -> Option<i32> {
     let text = text.replace(' ', "").to_ascii_uppercase();
     let signed = text.trim_start_matches("UTC").trim_start_matches("GMT");
     let digits = signed.strip_prefix(['+', '-'])?.replace(':', "");
+    // Seconds don't affect which zones are nearest.
+    let digits = if digits.len() > 4 { digits.get(..digits.len() - 2)? } else { &digits };
     let number = i32::from(digits.parse::<u16>().ok()?);
     let minutes = if digits.len() > 2 { number / 100 * 60 + number % 100 } else { number * 60 };
-    Some(if signed.starts_with('-') { -60 * minutes } else { 60 * minutes })
+    let seconds = if signed.starts_with('-') { -60 * minutes } else { 60 * minutes };
+    (minutes < 24 * 60).then_some(seconds)
 }
