@@ -65,6 +65,15 @@ NESTED = ("client_kwargs", "config_kwargs", "s3", "s3_additional_kwargs")
 #: Options that identify the settings as written for s3fs.
 S3FS_NAMES = ("key", "secret", "username", *NESTED)
 
+#: Aliases that must agree with any other option for the same setting, as must everything in `config_kwargs`. Among the
+#: rest, the last one wins, which lets a keyword argument override `storage_options`.
+MUST_AGREE = frozenset(
+    "account_host addressing_style aws_iam_role_arn aws_iam_role_session_name aws_s3_addressing_style "
+    "aws_s3_assume_role_arn aws_s3_role_session_name aws_storage_allow_http blob_storage_authority "
+    "password path_style_access proxies root_certificate signature_version ssecustomeralgorithm ssecustomerkey "
+    "username verify".split()
+)
+
 #: Options for the other libraries' caches, retries, transfers and locking, none of which we use.
 IGNORED = frozenset(
     # s3fs and boto3
@@ -121,8 +130,14 @@ UNSUPPORTED = {
 
 def normalised(url: str, given: Mapping[str, object]) -> dict[str, str]:
     """Return the options with the names and string values that the Rust core expects."""
-    options = {ours: text for _, ours, text in _renamed(url, given)}
-    return dict(sorted(options.items()))
+    renamed = list(_renamed(url, given))
+    in_config = list(_renamed(url, {"config_kwargs": given.get("config_kwargs")}))
+    for name, ours, text in renamed:
+        if (name, ours, text) in in_config or _short_name(name).lower() in MUST_AGREE:
+            for other, its_ours, its_text in renamed:
+                if its_ours.lower().removeprefix("aws_") == ours.removeprefix("aws_") and its_text != text:
+                    raise InvalidUrl(f"the store options {name} and {other} contradict each other (hint: remove one)")
+    return dict(sorted({ours: text for _, ours, text in renamed}.items()))
 
 
 def tolerates_http_endpoint(url: str, given: Mapping[str, object]) -> bool:
@@ -160,9 +175,13 @@ def _renamed(url: str, given: Mapping[str, Any]) -> Iterator[tuple[str, str, str
         if name in NESTED and hasattr(value, "items"):
             yield from _renamed(url, value)
             continue
-        short_name = name[len(prefix) :].replace("-", "_") if prefix else name
-        for ours, text in _translated(url, name, short_name, value, given).items():
+        for ours, text in _translated(url, name, _short_name(name), value, given).items():
             yield name, ours, text
+
+
+def _short_name(name: str) -> str:
+    prefix = _iceberg_prefix(name)
+    return name[len(prefix) :].replace("-", "_") if prefix else name
 
 
 def _iceberg_prefix(name: str) -> str:
@@ -188,8 +207,10 @@ def _translated(url: str, name: str, short_name: str, value: Any, given: Mapping
             return {"aws_virtual_hosted_style_request": _text(text.lower() in ("virtual", "false"))}
         case "signature_version", _ if type(value).__name__ == "UNSIGNED":
             return {"skip_signature": "true"}
-        case "proxies", _ if hasattr(value, "values") and len(set(value.values())) <= 1:
-            return {"proxy_url": next(iter(value.values()))} if value else {}
+        case "proxies", _:
+            match value:
+                case {"http": str(proxy), "https": other} if proxy and proxy == other:
+                    return {"proxy_url": proxy}
         case "ssecustomeralgorithm", "aes256":
             return {"aws_server_side_encryption": "sse-c"}
         case "ssecustomerkey", _:
@@ -209,7 +230,7 @@ def _translated(url: str, name: str, short_name: str, value: Any, given: Mapping
         case "requester_pays", "false" if url.startswith("gs:"):
             return {}
 
-    if reason := UNSUPPORTED.get(key) or UNSUPPORTED.get(key.partition(".")[0] + "."):
+    if reason := UNSUPPORTED.get(key) or UNSUPPORTED.get(key[: key.find(".") + 1]):
         raise _unsupported(name, reason)
     if key.endswith("timeout"):
         text = _duration(value, is_seconds=name != short_name)
@@ -238,12 +259,17 @@ def _google_token(name: str, token: object) -> dict[str, str]:
             return {"skip_signature": "true"}
         case {"type": "service_account"}:
             return {"google_service_account_key": json.dumps(token)}
-        case str() if token not in ("browser", "cache", "cloud"):
-            is_path = not token or token.endswith(".json") or set(token) & set("/\\{") or os.path.exists(token)
-            return {"google_application_credentials" if is_path else "google_bearer_token": token}
+        case str() if token.startswith("ya29."):  # Google's prefix for access tokens.
+            return {"google_bearer_token": token}
+        case str() if not token or token.endswith(".json") or set(token) & set("/\\{") or os.path.exists(token):
+            return {"google_application_credentials": token}
         case os.PathLike():
             return {"google_application_credentials": os.fspath(token)}
-    raise _unsupported(name, f"leave it out to use the application default credentials, or {USE_PROVIDER}")
+    raise _unsupported(
+        name,
+        "give the path of a credentials file, pass an access token as google_bearer_token, "
+        f"leave it out to use the application default credentials, or {USE_PROVIDER}",
+    )
 
 
 def _duration(value: Any, *, is_seconds: bool) -> str:

@@ -45,6 +45,10 @@ KEY = {"type": "service_account", "private_key": "hush"}
         (GOOGLE, {"token": "google_default", "project": "p"}, {}),
         (GOOGLE, {"endpoint_url": "https://a"}, {"google_base_url": "https://a"}),
         (GOOGLE, {"gcs.project-id": "p", "gcs.requester-pays": "False", "gcs.oauth2.token-expires-at": "1"}, {}),
+        (S3, {"key": "a", "username": "a"}, {"aws_access_key_id": "a"}),
+        (S3, {"key": "a", "aws_access_key_id": "b"}, {"aws_access_key_id": "b"}),
+        (AZURE, {"sas_token": "sig=a"}, {"sas_token": "sig=a"}),
+        (AZURE, {"adls.sas-token": "sig=a"}, {"sas_token": "sig=a"}),
         (AZURE, {"adls.account-host": "a.example"}, {"azure_storage_endpoint": "https://a.example"}),
         (
             AZURE,
@@ -66,6 +70,12 @@ def test_option_with_one_meaning_is_translated(url, theirs, ours):
         (S3, {"client_kwargs": {"verify": "/hush.pem"}}, "verify", "AWS_CA_BUNDLE"),
         (S3, {"config_kwargs": {"signature_version": "s3"}}, "signature_version", "version 4"),
         (S3, {"config_kwargs": {"proxies": {"http": "hush", "https": "b"}}}, "proxies", "proxy_url"),
+        (S3, {"config_kwargs": {"proxies": {"https": "http://hush"}}}, "proxies", "proxy_url"),
+        (S3, {"config_kwargs": {"proxies": {}}}, "proxies", "proxy_url"),
+        (S3, {"config_kwargs": {"proxies": {"http": None, "https": None}}}, "proxies", "proxy_url"),
+        (S3, {"config_kwargs": {"proxies": {"http": "", "https": ""}}}, "proxies", "proxy_url"),
+        (GOOGLE, {"token": "hush-key"}, "token", "google_bearer_token"),
+        (GOOGLE, {"token": "$hush"}, "token", "google_bearer_token"),
         (S3, {"default_headers": {"x-account": b"hush"}}, "default_headers", "account"),
         (S3, {"uri": "https://catalog", "token": "hush", "s3.region": "a"}, "uri", "catalog"),
         (S3, {"AWS_IAM_ROLE_ARN": "a", "key": "a", "secret": "hush"}, "AWS_IAM_ROLE_ARN", "profile"),
@@ -79,6 +89,22 @@ def test_option_with_one_meaning_is_translated(url, theirs, ours):
 def test_option_that_may_choose_the_server_or_the_identity_is_not_dropped(url, options, name, advice):
     with pytest.raises(leaselock.InvalidUrl, match=f"option {re.escape(name)} .*{advice}") as error:
         leaselock.open(url, storage_options=options)
+    assert "hush" not in str(error.value)
+
+
+@pytest.mark.parametrize(
+    "url, options",
+    [
+        (S3, {"key": "a", "username": "hush"}),
+        (S3, {"secret_access_key": "a", "password": "hush"}),
+        (S3, {"client_kwargs": {"region_name": "a"}, "config_kwargs": {"region_name": "hush"}}),
+        (AZURE, {"adls.account-name": "a", "adls.account-host": "hush", "adls.blob-storage-authority": ".example"}),
+    ],
+)
+@pytest.mark.parametrize("order", [list, reversed])
+def test_aliases_that_disagree_are_refused(url, options, order):
+    with pytest.raises(leaselock.InvalidUrl, match="contradict") as error:
+        normalised(url, dict(order(options.items())))
     assert "hush" not in str(error.value)
 
 
