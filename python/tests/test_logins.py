@@ -6,6 +6,7 @@ import json
 import os
 import ssl
 import subprocess
+import time
 from urllib.parse import parse_qsl
 
 import pytest
@@ -146,7 +147,7 @@ def test_service_account_is_impersonated(source, google_key, save_login, serve):
     assert proxy.seen[-1].headers["Authorization"] == "Bearer account-issued"
 
 
-@pytest.mark.parametrize("place", ["key", "key file", "default key", "federation", "source", "variable"])
+@pytest.mark.parametrize("place", ["key", "key file", "default key", "federation", "variable"])
 def test_other_universe_needs_its_server(place, google_key, save_login, serve, home, export):
     universe = {"universe_domain": "cloud.test"}
     key = {**json.loads(google_key), **universe}
@@ -156,10 +157,9 @@ def test_other_universe_needs_its_server(place, google_key, save_login, serve, h
         export(GOOGLE_CLOUD_UNIVERSE_DOMAIN="cloud.test")
     elif place == "federation":
         save_login({**FEDERATION, **universe})
-    elif place == "source":
-        save_login({"type": "impersonated_service_account", "source_credentials": key})
     else:
-        save_login(key)
+        # Only a key that is given as such can name its server.
+        save_login({**key, "gcs_base_url": "https://storage.cloud.test"} if place == "default key" else key)
         export(GOOGLE_SERVICE_ACCOUNT=home / "login.json" if place == "key file" else "")
     if place in ["key", "variable"]:
         save_login(PERSON)
@@ -171,6 +171,29 @@ def test_other_universe_needs_its_server(place, google_key, save_login, serve, h
     if "key" in place:
         store.lock("x").inspect()
         assert proxy.seen[-1].url.startswith("https://storage.cloud.test/")
+
+
+@pytest.mark.parametrize("kind", ["user", "impersonating user", "impersonating key"])
+def test_login_of_another_universe_is_not_sent_to_the_public_cloud(kind, google_key, save_login, serve):
+    login = {**(json.loads(google_key) if "key" in kind else PERSON), "universe_domain": "cloud.test"}
+    impersonation = {"type": "impersonated_service_account", "service_account_impersonation_url": IMPERSONATION}
+    save_login(login if kind == "user" else {**impersonation, "source_credentials": login})
+    with pytest.raises(leaselock.InvalidUrl, match="universe_domain"):
+        through(serve(issuer), "gs://lake", google_base_url="https://storage.cloud.test")
+
+
+def test_quota_project_of_a_user_may_be_a_number(save_login, serve):
+    save_login({**PERSON, "quota_project_id": 123})
+    proxy = serve(issuer)
+    through(proxy, "gs://lake").lock("x").inspect()
+    assert proxy.seen[-1].headers["Authorization"] == "Bearer issued"
+
+
+def test_metadata_host_may_end_with_a_slash(serve, export):
+    host, proxy = serve(lambda _: bearer_token()), serve(issuer)
+    export(GCE_METADATA_HOST=host.url.removeprefix("http://") + "/")
+    through(proxy, "gs://lake").lock("x").inspect()
+    assert proxy.seen[-1].headers["Authorization"] == "Bearer issued"
 
 
 # ----------------------------------------------------------------------------------------------------------- Azure
@@ -243,6 +266,8 @@ def test_unusable_certificate_does_not_lead_to_the_host(file, variables, said, c
         ({"azure_storage_sas_key": "sv=1&sig=a"}, "sig=a"),
         ({"azure_credential_type": "managed_identity"}, "resource="),
         ({"azure_client_certificate_path": ""}, "resource="),
+        ({"azure_object_id": "mine"}, "object_id=mine"),
+        ({"azure_msi_resource_id": "mine"}, "res_id=mine"),
     ],
 )
 def test_certificate_yields_to_other_settings(options, sent, serve, export):
@@ -250,6 +275,59 @@ def test_certificate_yields_to_other_settings(options, sent, serve, export):
     export(**APPLICATION, AZURE_CLIENT_CERTIFICATE_PATH=os.devnull, IDENTITY_ENDPOINT=server.url)
     through(server, AZURE, storage_options=options).lock("x").inspect()
     assert sent in server.seen[0].url + server.seen[0].body
+
+
+def test_certificate_option_overrides_the_connection_strings_key(certificates, serve, export):
+    export(**APPLICATION, AZURE_STORAGE_CONNECTION_STRING="AccountName=team;AccountKey=a2V5")
+    proxy = serve(issuer)
+    through(proxy, AZURE, azure_client_certificate_path=certificates / "app.pem").lock("x").inspect()
+    assert proxy.seen[-1].headers["Authorization"] == "Bearer issued"
+
+
+def export_signature_for(path, export):
+    string = f"BlobEndpoint=https://team.blob.core.windows.net/{path};SharedAccessSignature=sv=1&sig=a"
+    export(AZURE_STORAGE_CONNECTION_STRING=string, AZURE_STORAGE_TOKEN="own")
+
+
+@pytest.mark.parametrize("path", ["uploads", "lake/prod"])
+def test_connection_string_for_another_place_in_the_account_is_ignored(path, serve, export):
+    export_signature_for(path, export)
+    proxy = serve(issuer)
+    through(proxy, AZURE).lock("x").inspect()
+    assert proxy.seen[-1].url == "https://team.blob.core.windows.net/lake/x.lock"
+    assert proxy.seen[-1].headers["Authorization"] == "Bearer own"
+
+
+def test_connection_string_for_the_container_does_not_replace_a_stores_own_login(serve, export):
+    export_signature_for("lake", export)
+    proxy = serve(issuer)
+    with pytest.raises(leaselock.InvalidUrl, match="AZURE_STORAGE_CONNECTION_STRING"):
+        through(proxy, AZURE)
+
+    through(proxy, AZURE, connection_string="").lock("x").inspect()
+    assert proxy.seen[-1].headers["Authorization"] == "Bearer own"
+    through(proxy, "az://lake").lock("x").inspect()
+    assert proxy.seen[-1].url == "https://team.blob.core.windows.net/lake/x.lock?sv=1&sig=a"
+
+
+def test_connection_string_with_a_folder_is_refused(serve, export):
+    export_signature_for("lake/prod", export)
+    with pytest.raises(leaselock.InvalidUrl, match="AZURE_STORAGE_CONNECTION_STRING"):
+        through(serve(issuer), "az://lake/prod")
+
+
+def test_single_attempt_survives_a_short_update_of_the_metadata_service(serve, export):
+    times = []
+
+    def updating(_):
+        times.append(time.monotonic())
+        return (404, "") if times[-1] - times[0] < 3 else bearer_token()
+
+    export(IDENTITY_ENDPOINT=serve(updating).url)
+    proxy = serve(lambda _: (403, ""))
+    with pytest.raises(leaselock.PermissionDenied):
+        through(proxy, AZURE).lock("x").acquire(timeout=0)
+    assert proxy.seen[-1].headers["Authorization"] == "Bearer issued"
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,10 @@ use object_store::azure::AzureConfigKey;
 use proto::types::error::{Error, ErrorKind, Result};
 use url::Url;
 
-use crate::cloud::azure::location::{EMULATOR_ACCOUNT, ENDPOINT, account_in, has_account_in_host};
+use crate::cloud::azure::location::{
+    EMULATOR_ACCOUNT, ENDPOINT, account_in, container_and_path, has_account_in_host,
+};
+use crate::cloud::location::remove_bucket;
 use crate::cloud::settings::{Rank, Settings};
 
 /// The names of the store option. adlfs and PyIceberg use the short one.
@@ -41,13 +44,14 @@ pub(super) const CREDENTIAL_SETTINGS: [&str; 7] = [
 
 /// Applies the connection string from `option`, or failing that from the environment, to
 /// `settings`. Its values override other environment variables, but not options. Returns whether
-/// a string was applied.
+/// a string was applied. Its secret is skipped if an option `has_certificate` or another login.
 ///
 /// # Errors
 /// Fails if the string is malformed, or if its account conflicts with the URL or the other
 /// settings.
 pub(super) fn apply(
     option: Option<String>,
+    has_certificate: bool,
     url: &Url,
     settings: &mut Settings<AzureConfigKey>,
 ) -> Result<bool> {
@@ -67,11 +71,12 @@ pub(super) fn apply(
         Error::new(ErrorKind::InvalidUrl, format!("{origin} is invalid: {fault}"))
             .with_hint("copy it again from `az storage account show-connection-string`")
     };
-    let string = ConnectionString::parse(&text).map_err(invalid)?;
+    let (container, _) = container_and_path(url, settings)?;
+    let string = ConnectionString::parse(&text, container).map_err(invalid)?;
 
     let named_account = account_in(url).or(settings.get(ACCOUNT));
+    let is_named_for_this_store = account_in(url).is_some() || settings.is_option(ACCOUNT);
     if named_account.is_some_and(|named| !named.eq_ignore_ascii_case(&string.account)) {
-        let is_named_for_this_store = account_in(url).is_some() || settings.is_option(ACCOUNT);
         match (rank, is_named_for_this_store) {
             // The variable was set for some other account, so its secret is useless here.
             (Rank::Variable, true) => return Ok(false),
@@ -86,6 +91,13 @@ pub(super) fn apply(
                 );
             }
         }
+    } else if string.is_for_container && rank == Rank::Variable && is_named_for_this_store {
+        // It may be another program's, while this store has a login of its own.
+        let message = format!("{origin} names a container, but no AccountName");
+        return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(
+            "add AccountName to use it for this store, or ignore it with the empty store option \
+             connection_string=",
+        ));
     }
 
     settings.remove_variable(ENDPOINT);
@@ -103,6 +115,7 @@ pub(super) fn apply(
     }
 
     if let Some((name, secret)) = &string.secret
+        && !has_certificate
         && !CREDENTIAL_SETTINGS.iter().any(|login| settings.is_option(login))
     {
         for login in CREDENTIAL_SETTINGS {
@@ -115,6 +128,8 @@ pub(super) fn apply(
 
 struct ConnectionString {
     account: String,
+    /// Whether the account was inferred from an endpoint that ends with the store's container.
+    is_for_container: bool,
     /// `None` means the Azurite emulator at its default address.
     endpoint: Option<String>,
     /// The secret, as `(setting name, value)`. If `None`, the other settings determine how to
@@ -124,7 +139,8 @@ struct ConnectionString {
 
 impl ConnectionString {
     /// Parses `NAME=VALUE;…`, ignoring the parts for the queue, table and file services.
-    fn parse(text: &str) -> Result<Self, &'static str> {
+    fn parse(text: &str, container: &str) -> Result<Self, &'static str> {
+        const NOT_A_URL: &str = "its BlobEndpoint is not a URL";
         let mut parts = BTreeMap::new();
         for part in text.split(';').filter(|part| !part.trim().is_empty()) {
             let (name, value) = part.split_once('=').ok_or("one of its parts has no =")?;
@@ -139,9 +155,15 @@ impl ConnectionString {
             if part("developmentstorageproxyuri").is_some() {
                 return Err("DevelopmentStorageProxyUri is not supported; use BlobEndpoint");
             }
-            return Ok(Self { account: EMULATOR_ACCOUNT.to_owned(), endpoint: None, secret: None });
+            return Ok(Self {
+                account: EMULATOR_ACCOUNT.to_owned(),
+                is_for_container: false,
+                endpoint: None,
+                secret: None,
+            });
         }
 
+        let mut is_for_container = false;
         let (account, endpoint) = match (part("accountname"), part("blobendpoint")) {
             (Some(account), Some(endpoint)) => (account.to_owned(), endpoint.to_owned()),
             (Some(account), None) => {
@@ -151,8 +173,12 @@ impl ConnectionString {
                 (account.to_owned(), format!("{protocol}://{account}.blob.{suffix}"))
             }
             (None, Some(endpoint)) => {
-                let account = account_of(endpoint).ok_or("its BlobEndpoint is not a URL")?;
-                (account, endpoint.to_owned())
+                let mut url = Url::parse(endpoint).map_err(|_| NOT_A_URL)?;
+                // An emulator's path starts with the account, which may be named like the container.
+                is_for_container = (has_account_in_host(&url)
+                    || url.path().trim_matches('/').contains('/'))
+                    && remove_bucket(&mut url, container);
+                (account_of(&url).ok_or(NOT_A_URL)?, endpoint.to_owned())
             }
             (None, None) => return Err("it has neither AccountName nor BlobEndpoint"),
         };
@@ -161,17 +187,16 @@ impl ConnectionString {
             (None, Some(signature)) => Some((SIGNATURE, signature.to_owned())),
             (None, None) => None,
         };
-        Ok(Self { account, endpoint: Some(endpoint), secret })
+        Ok(Self { account, is_for_container, endpoint: Some(endpoint), secret })
     }
 }
 
-/// Extracts the account name from an endpoint. An emulator has it at the start of the path.
-/// Otherwise it's the first label of the host. A container may follow either.
-fn account_of(endpoint: &str) -> Option<String> {
-    let endpoint = Url::parse(endpoint).ok()?;
-    let account = match endpoint.path_segments()?.next() {
-        Some(segment) if !segment.is_empty() && !has_account_in_host(&endpoint) => segment,
-        _ => endpoint.host_str()?.split('.').next()?,
+/// Extracts the account name from an endpoint. An emulator has it in the path. Otherwise it's the
+/// first label of the host.
+fn account_of(endpoint: &Url) -> Option<String> {
+    let account = match endpoint.path().trim_matches('/') {
+        "" => endpoint.host_str()?.split('.').next()?,
+        path => path,
     };
     Some(account.to_owned())
 }

@@ -26,6 +26,11 @@ const CERTIFICATE_VARIABLE: &str = "AZURE_CLIENT_CERTIFICATE_PATH";
 const CERTIFICATE_HELP: &str =
     "it must be in PEM format, so convert a .pfx file with `openssl pkcs12 -nodes`";
 
+/// The settings that only a managed identity uses. As options, they override the certificate's
+/// variable.
+const MANAGED_IDENTITY: [&str; 3] =
+    ["azure_msi_endpoint", "azure_msi_resource_id", "azure_object_id"];
+
 const TOKEN_FILE: &str = "azure_federated_token_file";
 const WORKLOAD_IDENTITY: &[&str] =
     &["azure_storage_client_id", "azure_storage_tenant_id", TOKEN_FILE];
@@ -151,7 +156,10 @@ impl Application {
                 (Proof::WorkloadIdentity, settings.get(TOKEN_FILE)?, diagnosis.origin(TOKEN_FILE))
             }
             ("auto", None) => {
-                let file = certificate.as_deref().or(variables.get(CERTIFICATE_VARIABLE))?;
+                let is_chosen = |name| settings.is_option(name) && settings.get(name).is_some();
+                let wants_host = MANAGED_IDENTITY.into_iter().any(is_chosen);
+                let variable = variables.get(CERTIFICATE_VARIABLE).filter(|_| !wants_host);
+                let file = certificate.as_deref().or(variable)?;
                 let origin =
                     certificate.as_ref().map_or(CERTIFICATE_VARIABLE, |_| CERTIFICATE_OPTION);
                 let chain = variables.get("AZURE_CLIENT_SEND_CERTIFICATE_CHAIN");

@@ -207,7 +207,7 @@ fn names_account(url: &Url) -> bool {
 ///
 /// # Errors
 /// Fails if the container name contains a percent sign.
-fn container_and_path<'a>(
+pub(super) fn container_and_path<'a>(
     url: &'a Url,
     settings: &'a Settings<AzureConfigKey>,
 ) -> Result<(&'a str, &'a str)> {

@@ -66,8 +66,7 @@ const EMULATOR_KEY: &str =
 /// # Errors
 /// Fails if the URL or a setting is invalid, or if they're ambiguous about the location.
 pub fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
-    let certificate = take_option(&mut options.store_options, &[CERTIFICATE_OPTION]);
-    let settings = load(url, options)?;
+    let (settings, certificate) = load(url, options)?;
     let builder = configured_builder!(MicrosoftAzureBuilder, settings);
     let builder = builder.with_authority_host(authority(&settings));
     let (mut builder, address, container) = location::locate(url, builder, &settings)?;
@@ -117,8 +116,7 @@ pub fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
 /// # Errors
 /// Fails if a setting is invalid.
 pub fn endpoint(url: &Url, options: &mut OpenOptions) -> Result<Option<Endpoint>> {
-    take_option(&mut options.store_options, &[CERTIFICATE_OPTION]);
-    let settings = load(url, options)?;
+    let (settings, _) = load(url, options)?;
     if !settings.is_on(EMULATOR) {
         return Ok(settings.first(&[ENDPOINT]).map(described));
     }
@@ -129,11 +127,17 @@ pub fn endpoint(url: &Url, options: &mut OpenOptions) -> Result<Option<Endpoint>
     Ok(Some(Endpoint { url: shown_endpoint(address), origin }))
 }
 
-/// Merges the options, the variables and the connection string.
-fn load(url: &Url, options: &mut OpenOptions) -> Result<Settings<AzureConfigKey>> {
+/// Merges the options, the variables and the connection string. Also returns the value of
+/// [`CERTIFICATE_OPTION`].
+fn load(
+    url: &Url,
+    options: &mut OpenOptions,
+) -> Result<(Settings<AzureConfigKey>, Option<String>)> {
+    let certificate = take_option(&mut options.store_options, &[CERTIFICATE_OPTION]);
+    let has_certificate = certificate.as_ref().is_some_and(|path| !path.is_empty());
     let string_option = take_option(&mut options.store_options, connection_string::OPTION_NAMES);
     let mut settings = Settings::load(&VARIABLES, &options.variables, &options.store_options)?;
-    if !connection_string::apply(string_option, url, &mut settings)? {
+    if !connection_string::apply(string_option, has_certificate, url, &mut settings)? {
         location::add_generic_endpoint(&mut settings)?;
     }
     // Only a managed identity needs this endpoint.
@@ -141,7 +145,7 @@ fn load(url: &Url, options: &mut OpenOptions) -> Result<Settings<AzureConfigKey>
         settings.add_alias("AZURE_IDENTITY_ENDPOINT", "azure_msi_endpoint")?;
         settings.add_alias("AZURE_MSI_ENDPOINT", "azure_msi_endpoint")?;
     }
-    Ok(settings)
+    Ok((settings, certificate))
 }
 
 /// Configures `builder` for the Azurite emulator. The endpoint must already be set.

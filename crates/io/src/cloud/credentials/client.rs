@@ -59,6 +59,9 @@ const STARTUP_PAUSE: Duration = Duration::from_millis(500);
 /// How long Azure's metadata service may return 404 during an update, as in `azure-identity`. With
 /// the cache's pause, it ends before a call without a timeout gives up on an outage.
 const LONGEST_UPDATE: Duration = Duration::from_secs(24);
+/// How much of an update we wait out here, so that a call with a single attempt survives a short
+/// one. With the cache's own retries, it ends before a request's usual timeout.
+const SHORT_UPDATE: Duration = Duration::from_millis(3250);
 
 /// Error codes of AWS STS and of OAuth that indicate a transient failure, whatever their status.
 const TRANSIENT_CODES: [&str; 7] = [
@@ -128,6 +131,12 @@ impl Observations {
         true
     }
 
+    /// Whether the last response was a 404 that's too recent to report.
+    fn may_be_short_update(&self, now: BootTime) -> bool {
+        matches!(self.last_outcome, Some(Outcome::PossibleUpdate))
+            && self.azure_first_404.is_some_and(|first| now.since(first) < SHORT_UPDATE)
+    }
+
     /// Records a 404 from Azure's metadata service, and returns what it means.
     fn on_azure_404(&mut self, now: BootTime) -> Outcome {
         let first = *self.azure_first_404.get_or_insert(now);
@@ -193,7 +202,12 @@ impl HttpService for CredentialClient {
             let result = self.send(request.clone()).await;
             let may_be_starting = is_for_metadata_service(&request)
                 && result.as_ref().is_err_and(|it| with_causes(it).contains(CONNECTION_REFUSED));
-            if !may_be_starting || !observed.lock().try_begin_startup_retry() {
+            let should_retry = if may_be_starting {
+                observed.lock().try_begin_startup_retry()
+            } else {
+                observed.lock().may_be_short_update(clock.now().boot)
+            };
+            if !should_retry {
                 return result;
             }
             clock.sleep_until(clock.now().boot.plus(STARTUP_PAUSE)).await;

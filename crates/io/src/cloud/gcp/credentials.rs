@@ -48,7 +48,7 @@ pub(super) fn check_universe(
     settings: &Settings<GoogleConfigKey>,
 ) -> Result<(), Error> {
     const VARIABLE: &str = "GOOGLE_CLOUD_UNIVERSE_DOMAIN";
-    if settings.contains("google_base_url") || base_url_in(credentials).is_some() {
+    if settings.contains("google_base_url") {
         return Ok(());
     }
     let json: Value = serde_json::from_str(credentials).unwrap_or_default();
@@ -57,13 +57,27 @@ pub(super) fn check_universe(
         (origin, json["universe_domain"].as_str()),
         (origin, json["source_credentials"]["universe_domain"].as_str()),
     ] {
-        if !matches!(domain, None | Some("" | "googleapis.com")) {
+        if is_other_universe(domain) {
             let message = format!("{origin} has a universe_domain other than googleapis.com");
             let hint = "set GOOGLE_BASE_URL to that universe's server, https://storage.DOMAIN";
             return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(hint));
         }
     }
     Ok(())
+}
+
+fn is_other_universe(domain: Option<&str>) -> bool {
+    !matches!(domain, None | Some("" | "googleapis.com"))
+}
+
+/// Whether `reqsign` would send this login's secret to the public cloud, although it belongs to
+/// another universe. A key signs its own tokens, and a federation names its token service.
+fn would_leave_its_universe(login: &Value) -> bool {
+    let source = &login["source_credentials"];
+    let uses_public_cloud = login["type"] == "authorized_user"
+        || matches!(source["type"].as_str(), Some("authorized_user" | "service_account"));
+    uses_public_cloud
+        && [login, source].iter().any(|it| is_other_universe(it["universe_domain"].as_str()))
 }
 
 /// A file with a service account key or other credentials.
@@ -79,7 +93,7 @@ pub(super) struct CredentialFile {
 #[serde(tag = "type", rename_all = "snake_case")]
 pub(super) enum Login {
     ServiceAccount(Key),
-    AuthorizedUser(OAuth2Credentials),
+    AuthorizedUser { client_id: String, client_secret: String, refresh_token: String },
     ExternalAccountAuthorizedUser(WorkforceUser),
     ExternalAccount {},
     ImpersonatedServiceAccount(Impersonation),
@@ -116,7 +130,16 @@ impl CredentialFile {
     }
 
     pub(super) fn login(&self) -> Result<Login, Error> {
-        serde_json::from_str(&self.text()?).map_err(|error| {
+        let text = self.text()?;
+        if would_leave_its_universe(&serde_json::from_str(&text).unwrap_or_default()) {
+            let message = format!(
+                "{} has a type of login that only works if its universe_domain is googleapis.com",
+                self.origin
+            );
+            let hint = "use a service account key or identity federation, and set GOOGLE_BASE_URL";
+            return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(hint));
+        }
+        serde_json::from_str(&text).map_err(|error| {
             self.invalid(&format!("it is not a Google credentials file: {}", json_fault(&error)))
         })
     }
@@ -197,7 +220,8 @@ impl Source<GcpCredential> for FileLogin {
         let (path, providers) = (&self.file.path, &self.providers);
         let (_, login) = self.latest.lock().clone();
         let found = match login {
-            Login::AuthorizedUser(user) => {
+            Login::AuthorizedUser { client_id, client_secret, refresh_token } => {
+                let user = OAuth2Credentials::new(client_id, client_secret, refresh_token);
                 providers.ask(AuthorizedUserCredentialProvider::new(user)).await
             }
             Login::ExternalAccountAuthorizedUser(user) => providers.ask(user).await,
@@ -246,6 +270,7 @@ impl MetadataService {
     }
 
     async fn ask(&self, host: &str) -> Result<Credential, String> {
+        let host = host.trim_end_matches('/');
         let provider = VmMetadataCredentialProvider::new().with_endpoint(host).with_scope(SCOPE);
         self.providers.ask(provider).await.map_err(|fault| format!("the metadata service: {fault}"))
     }

@@ -78,7 +78,9 @@ pub fn open(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
     let (mut builder, address, base_url) = location::locate(url, builder, &settings, key)?;
     let key_origin =
         if key_file.is_some() { "google_service_account" } else { "google_service_account_key" };
-    check_universe(key.unwrap_or_default(), &diagnosis.origin(key_origin), &settings)?;
+    if key.and_then(base_url_in).is_none() {
+        check_universe(key.unwrap_or_default(), &diagnosis.origin(key_origin), &settings)?;
+    }
 
     // Credentials aren't fetched until the first request, so missing credentials usually don't
     // cause an error here.
@@ -100,8 +102,9 @@ pub fn open(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
             diagnosis.add_default_credentials(&path);
             let origin = diagnosis.origin("google_application_credentials");
             let file = CredentialFile::new(&path, origin.clone());
+            let login = file.login()?;
             check_universe(&file.text()?, &origin, &settings)?;
-            source = Some(match file.login()? {
+            source = Some(match login {
                 Login::ServiceAccount(_) => {
                     let read_key = move || file.default_key();
                     Box::new(key_source(read_key, &builder, &connector, &diagnosis)?)
