@@ -80,7 +80,7 @@ fn background_processes_end_before_the_release() {
 fn background_processes_run_on_with_warn() {
     let sandbox = Sandbox::new();
     for starter in ["", "setsid"] {
-        let script = format!("{starter} sleep 1000 >/dev/null 2>&1 & echo $! > pid");
+        let script = format!("{starter} tail -f /dev/null >/dev/null 2>&1 & echo $! > pid");
         let run = ["run", "--on-lost=warn", "--kill-grace=100ms", "a", "--", "sh", "-c", &script];
         assert_code(&sandbox.output(&run), 0);
         let left = pid_in(&sandbox.file("pid"));
