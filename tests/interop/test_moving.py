@@ -37,7 +37,7 @@ FIND_CUSTOMER, ERASE_PAYMENTS, ERASE_JOBS, PRUNE_CUSTOMER = (
 WORK = """
     leaselock run --once 'payments/Zoë 50%' -- echo payment >>ran
     leaselock run --once-per 3650d --timezone UTC nightly -- echo job >>ran
-    echo in/item | leaselock each import -- echo >>ran
+    echo in/item | leaselock each import -- printf '%s\\n' >>ran
     leaselock run --once --retention 1s expired -- echo expired >>ran
 """
 EVERYTHING = ["payment", "job", "in/item", "expired"]
@@ -237,7 +237,7 @@ class TestRepairs(TwoHostsWithCopyingPrograms):
 
     @pytest.mark.parametrize("is_copied", [True, False], ids=["recipe", "control"])
     def test_item_whose_record_was_replaced_needs_its_escaped_key(self, is_copied):
-        load = ["sh", "-c", "echo in/a.csv | leaselock each import -- echo"]
+        load = ["sh", "-c", "echo in/a.csv | leaselock each import -- printf '%s\\n'"]
         self.first.run(*load)
         self.request("PUT", "locks/import/in%3D2Fa.csv.lock", b"damaged")
 

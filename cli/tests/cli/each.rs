@@ -348,7 +348,7 @@ fn any_text_is_an_item() {
 fn empty_list_is_done_and_quiet_prints_nothing() {
     let sandbox = Sandbox::new();
     for (items, printed) in [("", ""), ("\n\n", ""), ("a\r\n", "<a> a\n")] {
-        let command = sandbox.leaselock(&["-q", "each", "job", "--", "echo", "<{}>", "{}"]);
+        let command = sandbox.leaselock(&["-q", "each", "job", "--", "printf", r"<{}> %s\n", "{}"]);
         let output = finish(&mut feed(&sandbox, command, items));
         assert_code(&output, 0);
         assert_eq!((stdout(&output).as_str(), stderr(&output).as_str()), (printed, ""));
@@ -428,6 +428,27 @@ fn bad_input_is_refused_before_any_work() {
         assert!(stderr(&output).contains(message), "{output:?}");
     }
     assert!(sandbox.stored().is_empty());
+}
+
+#[test]
+fn echo_is_refused_except_in_a_dry_run() {
+    let sandbox = Sandbox::new();
+    let call = |arguments: &[&str]| {
+        let command = sandbox.leaselock(&[&["each", "job"], arguments].concat());
+        finish(&mut feed(&sandbox, command, "a\n"))
+    };
+    for echo in ["echo", "/bin/echo", "/usr/bin/echo"] {
+        let output = call(&["--", echo, "./load.sh", "{}"]);
+        assert_code(&output, 64);
+        assert!(stderr(&output).contains("--dry-run"), "{output:?}");
+        assert_eq!(stdout(&call(&["--dry-run", "--", echo])), format!("{echo} a\n"));
+    }
+    assert_eq!(sandbox.state("job/a"), "absent");
+
+    // The hint's filter prints an item only once. As an argument, `echo` is just a word.
+    for printed in ["echo\na\n", ""] {
+        assert_eq!(stdout(&call(&["--", "printf", r"%s\n", "echo"])), printed);
+    }
 }
 
 #[test]
@@ -672,7 +693,7 @@ fn lines_of_several_jobs_are_not_mixed_up() {
 fn output_that_cannot_be_written_is_an_error() {
     let sandbox = Sandbox::new();
     let program = env!("CARGO_BIN_EXE_leaselock");
-    let line = format!("seq 2 | {program} each -j2 job -- echo > /dev/full");
+    let line = format!("seq 2 | {program} each -j2 job -- printf '%s\\n' > /dev/full");
     let output = sandbox.output(&["run", "pipeline", "--", "sh", "-c", &line]);
     assert!(!output.status.success() && stderr(&output).contains("output is lost"), "{output:?}");
 }

@@ -57,6 +57,19 @@ pub(super) fn check_common_mistakes(template: &[OsString]) -> Result<(), CliErro
     Ok(())
 }
 
+/// Rejects `echo` as the program. Users of xargs put it before a command to preview it, but here
+/// its success would mark every item as done.
+pub(super) fn check_not_echo(template: &[OsString]) -> Result<(), CliError> {
+    let program = template.first().map(|word| word.to_string_lossy()).unwrap_or_default();
+    if program != "echo" && !program.ends_with("/bin/echo") {
+        return Ok(());
+    }
+    let message = "`echo` would mark every item as done, so a later command would skip them all";
+    Err(CliError::new(exit::USAGE, message).hint(
+        r"to preview the commands, use --dry-run; to print each new item once, use printf '%s\n'",
+    ))
+}
+
 /// Returns the program, such as `su -c` or `ssh`, whose shell would split, expand or execute `item`.
 ///
 /// An item that needs no quoting is safe there. We can't quote the others ourselves, because the
