@@ -68,12 +68,19 @@ pub(crate) struct EachArgs {
 
     /// Log each attempt of this call to FILE
     ///
-    /// FILE is overwritten. +FILE appends, and - is stdout. The columns are item, host, start,
-    /// seconds, attempt, exit_code and outcome. They are separated by tabs, or by commas if FILE
-    /// ends in .csv. The exit code is that of `run --once`, or empty if the job was killed.
+    /// The columns are item, host, start, seconds, attempt, exit_code, outcome and batch. The exit
+    /// code is that of `run --once`, or empty if the job was killed.
     ///
-    /// Every item is quoted as in CSV, and gets a leading apostrophe so that a spreadsheet doesn't
-    /// take it for a formula, number or date.
+    /// If FILE is a job log whose last row is from this batch, rows are appended. Otherwise it is
+    /// overwritten. +FILE always appends, and - is stdout.
+    ///
+    /// Columns are separated by tabs, and an item stands as given, so that a script can pass it to
+    /// `each` again. There are two exceptions. A control character is escaped, as in `\t`. An item
+    /// that a spreadsheet could run gets a leading apostrophe: one that begins with =, or that
+    /// begins with +, - or @ and contains (, | or !. Leading double quotes don't count.
+    ///
+    /// If FILE ends in .csv, columns are separated by commas. Every item is then quoted, and gets a
+    /// leading apostrophe so that a spreadsheet doesn't take it for a formula, number or date.
     #[arg(long, value_name = "FILE")]
     pub(crate) joblog: Option<OsString>,
 

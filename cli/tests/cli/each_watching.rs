@@ -11,6 +11,8 @@ use crate::support::{
     Running, Sandbox, assert_code, children_of, finish, line_of, report, stderr, stdout, wait_until,
 };
 
+const HEADING: &str = "item\thost\tstart\tseconds\tattempt\texit_code\toutcome\tbatch";
+
 /// A script that runs until the file `go` exists.
 const WAIT: &str = r#"echo > "began.$1"; until [ -e go ]; do sleep 0.1; done"#;
 
@@ -38,7 +40,7 @@ fn sorted_lines(text: &str) -> Vec<&str> {
 fn rows(sandbox: &Sandbox) -> Vec<Vec<String>> {
     let text = fs::read_to_string(sandbox.file("log")).unwrap();
     let mut lines = text.lines();
-    assert_eq!(lines.next(), Some("item\thost\tstart\tseconds\tattempt\texit_code\toutcome"));
+    assert_eq!(lines.next(), Some(HEADING));
     lines.map(|line| line.split('\t').map(str::to_owned).collect()).collect()
 }
 
@@ -191,18 +193,113 @@ fn joblog_has_a_whole_row_for_each_attempt_of_this_call() {
     let mut logged = rows(&sandbox);
     assert_eq!(logged.len(), 25);
     for row in &logged {
-        assert_eq!((row.len(), row[1].as_str()), (7, leaselock::inspect::this_host()));
+        assert_eq!((row.len(), row[1].as_str()), (8, leaselock::inspect::this_host()));
         assert!(humantime::parse_rfc3339(&row[2]).is_ok() && row[3].parse::<f64>().is_ok());
     }
-    logged.retain(|row| row[0] == "\"'00007\"");
+    logged.retain(|row| row[0] == "00007");
     logged.sort();
-    assert_eq!(logged[0][4..], ["1", "3", "exit 3"]);
-    assert_eq!(logged[1][4..], ["2", "0", "succeeded"]);
+    assert_eq!(logged[0][4..], ["1", "3", "exit 3", "job"]);
+    assert_eq!(logged[1][4..], ["2", "0", "succeeded", "job"]);
 
     assert_code(&run_each(&sandbox, &["--joblog", "+log"], &["00007", "new"], "true"), 0);
     assert_eq!(rows(&sandbox).len(), 26);
     assert_code(&run_each(&sandbox, &["--joblog", "log", "--dry-run"], &["x"], "true"), 0);
     assert_eq!(rows(&sandbox).len(), 26);
+}
+
+#[test]
+fn joblog_has_items_as_given_unless_they_could_act_as_commands() {
+    let as_given =
+        ["-1", "+14155550100", "@scope/pkg", "007", " a, \"b\" ", "\"c", r"C:\new", "f(x)=1!", "é"];
+    let escaped = [
+        ("=1+1", "'=1+1"),
+        ("\"=1+1\"", "'\"=1+1\""),
+        ("@SUM(A1)", "'@SUM(A1)"),
+        ("-cmd|x", "'-cmd|x"),
+        ("+Sheet!A1", "'+Sheet!A1"),
+        ("a\tb\r\n::error::\x1b[2J", r"a\tb\r\n::error::\u{1b}[2J"),
+    ];
+    let (items, mut expected): (Vec<_>, Vec<_>) =
+        as_given.map(|item| (item, item)).into_iter().chain(escaped).unzip();
+    let sandbox = Sandbox::new();
+    assert_code(&run_each(&sandbox, &["--joblog", "log"], &items, "true"), 0);
+
+    let mut logged: Vec<_> = rows(&sandbox).into_iter().map(|row| row[0].clone()).collect();
+    logged.sort();
+    expected.sort_unstable();
+    assert_eq!(logged, expected);
+}
+
+/// Runs `items` with a job log that has `content`, and returns the log's new content.
+fn resume(sandbox: &Sandbox, option: &str, content: &str, items: &[&str]) -> String {
+    let file = sandbox.file(option.trim_start_matches('+'));
+    fs::write(&file, content).unwrap();
+    assert_code(&run_each(sandbox, &["--joblog", option], items, "true"), 0);
+    fs::read_to_string(file).unwrap()
+}
+
+/// Returns a tab-separated log with one row for each of `batches`.
+fn log_of(batches: &[&str]) -> String {
+    let rows = batches.iter().map(|batch| format!("a\tvm\t0\t0.1\t1\t0\tsucceeded\t{batch}\n"));
+    format!("{HEADING}\n{}", rows.collect::<String>())
+}
+
+#[test]
+fn joblog_is_kept_by_a_call_that_resumes_its_batch() {
+    for name in ["log", "log.csv"] {
+        let sandbox = Sandbox::new();
+        let first = resume(&sandbox, name, "", &["two\nlines"]);
+        assert_eq!(resume(&sandbox, name, &first, &["two\nlines"]), first);
+        let longer = resume(&sandbox, name, &first, &["two\nlines", "new"]);
+        assert_eq!(longer.strip_prefix(&first).unwrap().lines().count(), 1, "{longer}");
+    }
+}
+
+#[test]
+fn joblog_of_another_batch_or_with_another_heading_is_overwritten() {
+    let sandbox = Sandbox::new();
+    let others = [&["job", "other"][..], &["my/job"], &["job2"], &["jo"], &[]].map(log_of);
+    for content in others.into_iter().chain([log_of(&["job"]).replace("\tbatch", "")]) {
+        assert_eq!(resume(&sandbox, "log", &content, &[]), log_of(&[]));
+        assert_eq!(resume(&sandbox, "+log", &content, &[]), content);
+    }
+}
+
+#[test]
+fn joblog_ends_a_torn_row_before_it_appends() {
+    let log = log_of(&["job"]);
+    let csv = log.replace('\t', ",");
+    for (option, content, ending) in [
+        ("log", format!("{log}76\tv"), "\nnew\t"),
+        ("log", log.trim_end().to_owned(), "\nnew\t"),
+        ("+log", "76".to_owned(), "\nnew\t"),
+        ("log.csv", format!("{csv}\"'76\",v"), "\n\"'new\","),
+        ("log.csv", format!("{csv}\"'two\n"), "\"\n\"'new\","),
+    ] {
+        let sandbox = Sandbox::new();
+        let after_idle_call = resume(&sandbox, option, &content, &[]);
+        let text = resume(&sandbox, option, &after_idle_call, &["new"]);
+        assert!(text.starts_with(&format!("{content}{ending}")), "{text}");
+    }
+}
+
+#[test]
+fn joblog_that_a_spreadsheet_has_saved_is_not_erased() {
+    let sandbox = Sandbox::new();
+    let log = log_of(&["other", "job"]);
+    let quoted =
+        format!("\"{}\"\n", log.trim_end().replace('\t', "\"\t\"").replace('\n', "\"\n\""));
+    let from_windows = format!("\u{feff}{}", log.replace('\n', "\r\n"));
+    for content in [&quoted, &from_windows, &format!("Report\n{log}\t\t\t\n\n")] {
+        assert_eq!(&resume(&sandbox, "log", content, &[]), content);
+    }
+
+    let utf_16 = from_windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for converted in [utf_16, log.replace('\t', ";").into_bytes()] {
+        fs::write(sandbox.file("log"), &converted).unwrap();
+        assert_code(&run_each(&sandbox, &["--joblog", "log"], &["a"], "true"), 64);
+        assert_eq!(fs::read(sandbox.file("log")).unwrap(), converted);
+    }
 }
 
 #[test]

@@ -17,11 +17,12 @@ use std::time::UNIX_EPOCH;
 use leaselock::inspect::this_host;
 
 use crate::commands::each::attempt::{Attempt, AttemptEnd};
+use crate::commands::each::joblog::earlier::EarlierLog;
+use crate::commands::each::joblog::format::{Format, HEADING};
 use crate::output::exit::{self, CliError};
 
-/// The item comes first, because a spreadsheet that expects another separator would honour its
-/// quotes nowhere else.
-const HEADING: [&str; 7] = ["item", "host", "start", "seconds", "attempt", "exit_code", "outcome"];
+mod earlier;
+mod format;
 
 /// Excel only reads a `.csv` file as UTF-8 if it begins with this.
 const BYTE_ORDER_MARK: &str = "\u{feff}";
@@ -29,7 +30,12 @@ const BYTE_ORDER_MARK: &str = "\u{feff}";
 /// An open log that has its heading.
 pub(super) struct LogFile {
     file: File,
-    is_csv: bool,
+    format: Format,
+    /// The last cell of every row.
+    batch: String,
+    /// What a torn last row lacks. We write it only with our first row, or a later call would take
+    /// the torn row for a whole one of another batch.
+    missing_ending: &'static str,
 }
 
 /// Writes the rows on a thread, because the file may be a pipe with a slow reader.
@@ -39,13 +45,17 @@ pub(super) struct JobLog {
 }
 
 impl LogFile {
-    /// Opens the log named by the option's value: `FILE`, `+FILE` or `-`.
-    pub(super) fn open(value: &OsStr) -> Result<Self, CliError> {
+    /// Opens the log named by the option's value, `FILE`, `+FILE` or `-`, for the batch `prefix`.
+    pub(super) fn open(value: &OsStr, prefix: &str) -> Result<Self, CliError> {
         let to_append = value.as_bytes().strip_prefix(b"+");
         let path = Path::new(to_append.map_or(value, OsStr::from_bytes));
-        Self::open_path(path, to_append.is_some()).map_err(|error| {
+        Self::open_path(path, to_append.is_some(), prefix).map_err(|error| {
+            let hint = match error.kind() {
+                io::ErrorKind::InvalidData => "rename that file, or give --joblog another one",
+                _ => "give --joblog a writable file in a directory that exists",
+            };
             CliError::new(exit::USAGE, format!("cannot write the job log {path:?}: {error}"))
-                .hint("give --joblog a writable file in a directory that exists")
+                .hint(hint)
         })
     }
 
@@ -54,7 +64,7 @@ impl LogFile {
         self.file.is_terminal() || self.file.metadata().is_ok_and(|it| it.file_type().is_fifo())
     }
 
-    fn open_path(path: &Path, appends: bool) -> io::Result<Self> {
+    fn open_path(path: &Path, always_appends: bool, prefix: &str) -> io::Result<Self> {
         // If we opened `/dev/stdout` again, we'd empty a redirected file, or overwrite our output.
         let own_output = match path.to_str() {
             Some("-" | "/dev/stdout" | "/dev/fd/1") => {
@@ -68,13 +78,22 @@ impl LogFile {
             Some(output) => File::from(output),
             None => OpenOptions::new().append(true).create(true).open(path)?,
         };
-        let metadata = file.metadata()?;
-        if !appends && !is_own_output && metadata.is_file() {
-            file.set_len(0)?;
+        let is_csv = path.extension().is_some_and(|it| it.eq_ignore_ascii_case("csv"));
+        let format = if is_csv { Format::Csv } else { Format::Tabs };
+        let mut log = Self { file, format, batch: format.cell(prefix), missing_ending: "" };
+
+        let metadata = log.file.metadata()?;
+        let mut appends = always_appends;
+        if !is_own_output && metadata.is_file() {
+            let earlier = EarlierLog::read(path, format)?;
+            appends = always_appends || earlier.is_resumed_by(&log.batch)?;
+            if appends {
+                log.missing_ending = earlier.missing_ending();
+            } else {
+                log.file.set_len(0)?;
+            }
         }
 
-        let is_csv = path.extension().is_some_and(|it| it.eq_ignore_ascii_case("csv"));
-        let mut log = Self { file, is_csv };
         if !appends || metadata.len() == 0 {
             let mut heading = HEADING.map(str::to_owned);
             if is_csv {
@@ -85,8 +104,22 @@ impl LogFile {
         Ok(log)
     }
 
-    fn write(&mut self, cells: &[String]) -> io::Result<()> {
-        let row = cells.join(if self.is_csv { "," } else { "\t" }) + "\n";
+    fn write_attempt(&mut self, attempt: &Attempt, end: &AttemptEnd) -> io::Result<()> {
+        self.write(&[
+            self.format.item_cell(&attempt.item),
+            self.format.cell(this_host()),
+            humantime::format_rfc3339_millis(UNIX_EPOCH + attempt.started.wall).to_string(),
+            format!("{:.3}", end.duration.as_secs_f64()),
+            attempt.number.to_string(),
+            end.exit_code.map(|code| code.to_string()).unwrap_or_default(),
+            self.format.cell(end.problem.as_deref().unwrap_or("succeeded")),
+            self.batch.clone(),
+        ])
+    }
+
+    fn write(&mut self, cells: &[String; HEADING.len()]) -> io::Result<()> {
+        let ending = std::mem::take(&mut self.missing_ending);
+        let row = format!("{ending}{}\n", cells.join(self.format.separator()));
         self.file.write_all(row.as_bytes())
     }
 }
@@ -95,7 +128,7 @@ impl JobLog {
     pub(super) fn start(mut file: LogFile) -> io::Result<Self> {
         let (rows, receiver) = mpsc::channel();
         let write_rows = move || {
-            receiver.into_iter().try_for_each(|(attempt, end)| file.write(&cells(&attempt, &end)))
+            receiver.into_iter().try_for_each(|(attempt, end)| file.write_attempt(&attempt, &end))
         };
         Ok(Self { rows, thread: thread::Builder::new().spawn(write_rows)? })
     }
@@ -111,28 +144,4 @@ impl JobLog {
         let error = self.thread.join().ok()?.err()?;
         Some(CliError::new(exit::INTERNAL, format!("the job log is incomplete: {error}")))
     }
-}
-
-fn cells(attempt: &Attempt, end: &AttemptEnd) -> [String; 7] {
-    [
-        // Quotes alone don't stop a spreadsheet from evaluating `=1+1`, or from converting `00123`
-        // and `MARCH1`. What it converts depends on its language, so mark every item as text.
-        in_quotes(&format!("'{}", attempt.item)),
-        cell(this_host()),
-        humantime::format_rfc3339_millis(UNIX_EPOCH + attempt.started.wall).to_string(),
-        format!("{:.3}", end.duration.as_secs_f64()),
-        attempt.number.to_string(),
-        end.exit_code.map(|code| code.to_string()).unwrap_or_default(),
-        cell(end.problem.as_deref().unwrap_or("succeeded")),
-    ]
-}
-
-/// Quotes `text` if it contains a separator or a quote.
-fn cell(text: &str) -> String {
-    if text.contains([',', '\t', '\n', '\r', '"']) { in_quotes(text) } else { text.to_owned() }
-}
-
-/// Quotes `text` as in RFC 4180.
-fn in_quotes(text: &str) -> String {
-    format!("\"{}\"", text.replace('"', "\"\""))
 }
