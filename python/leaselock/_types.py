@@ -250,6 +250,7 @@ class BatchInfo(TypedDict):
     prefix: str
     first_list_length: int
     succeeded: int
+    expired: int
     running: list[RunningItem]
     failures: list[ItemFailure]
     interrupted: list[ItemFailure]

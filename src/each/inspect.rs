@@ -34,6 +34,9 @@ pub struct BatchInfo {
     pub first_list_length: usize,
     /// The number of items with a valid success, from any call's list.
     pub succeeded: usize,
+    /// The number of items whose success has outlived its retention. A later call would run them
+    /// again.
+    pub expired: usize,
     /// The running items, sorted by item. This includes a dead worker's item until its lease [seems
     /// expired](LockInfo::seems_expired).
     pub running: Vec<RunningItem>,
@@ -42,7 +45,7 @@ pub struct BatchInfo {
     /// Like `failures`, but for items whose last attempt was interrupted, for example by Ctrl-C.
     pub interrupted: Vec<Failure>,
     /// `first_list_length` minus all the items counted above, but at least 0. This is too low if
-    /// later calls have run other items.
+    /// later calls have run other items. It includes items that were forgotten or pruned.
     pub not_started: usize,
     /// When any item's record was last written, by the store's clock. Falls back to the batch's own
     /// record if no item has one. `None` if the store doesn't timestamp its objects.
@@ -83,6 +86,7 @@ pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
     let mut records = names.map_ok(read).try_buffer_unordered(CONCURRENT_READS).boxed();
 
     let mut succeeded = 0;
+    let mut expired = 0;
     let mut running = Vec::new();
     let mut failures = Vec::new();
     let mut interrupted = Vec::new();
@@ -99,6 +103,8 @@ pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
 
         if done_until(&info, now).is_some() {
             succeeded += 1;
+        } else if info.done.is_some() {
+            expired += 1;
         } else if let Some(run) = holder.filter(|holder| holder.is_run) {
             let (owner, started_at) = (run.owner.clone(), run.acquired_at);
             running.push(RunningItem { item, owner, started_at });
@@ -123,11 +129,12 @@ pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
     interrupted.sort_by(|a, b| a.item.cmp(&b.item));
     running.sort_by(|a, b| a.item.cmp(&b.item));
     let changed_at = changed_at.or(own_record.last_modified);
-    let started = succeeded + running.len() + failures.len() + interrupted.len();
+    let started = succeeded + expired + running.len() + failures.len() + interrupted.len();
     Ok(Some(BatchInfo {
         prefix,
         first_list_length: plan.first_list_length,
         succeeded,
+        expired,
         running,
         failures,
         interrupted,

@@ -136,8 +136,15 @@ fn counts(batch: &BatchInfo) -> String {
     if !interrupted.is_empty() {
         text += &format!(", {} interrupted", interrupted.len());
     }
+    if batch.expired > 0 {
+        text += &format!(", {} succeeded but expired", batch.expired);
+    }
     if batch.not_started > 0 {
         text += &format!(", {} not started", batch.not_started);
+        // This is also how a finished batch looks once `prune` has deleted its expired successes.
+        if *succeeded == 0 && running.is_empty() {
+            text += " or pruned";
+        }
     }
     text
 }

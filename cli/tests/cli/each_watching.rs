@@ -156,6 +156,25 @@ fn show_lists_the_oldest_running_item_first_and_counts_those_not_started() {
 }
 
 #[test]
+fn show_counts_an_expired_success_as_started_and_promises_no_retry() {
+    let sandbox = Sandbox::new();
+    let options = ["--retention", "1s", "--max-attempts", "1"];
+    assert_code(&run_each(&sandbox, &options, &["a", "b"], r#"[ "$1" = a ]"#), 123);
+    wait_until("the retention is over", || sandbox.show("job")["succeeded"] == 0);
+
+    let batch = sandbox.show("job");
+    assert!(batch["expired"] == 1 && batch["not_started"] == 0, "{batch}");
+    let shown = stdout(&sandbox.output(&["show", "job"]));
+    assert!(shown.contains("1 failed, 1 succeeded but expired\n"), "{shown}");
+    assert!(!shown.contains("retr"), "{shown}");
+
+    // This is what `prune` would do, much later.
+    sandbox.record("job/a").remove();
+    let shown = stdout(&sandbox.output(&["show", "job"]));
+    assert!(shown.contains("1 failed, 1 not started or pruned\n"), "{shown}");
+}
+
+#[test]
 fn tag_starts_every_line_of_both_streams_with_its_item() {
     let script = r#"echo "out $1"; echo "err $1" >&2; printf 'end'; [ "$1" != b ]"#;
     for options in [&["-j1"][..], &["-j3"], &["-j2", "--keep-stderr"]] {
