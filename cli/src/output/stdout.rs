@@ -3,7 +3,7 @@
 //! `println!` panics if the reader has gone, as in `leaselock ls | head`. This module treats that
 //! as a normal outcome, which most callers ignore.
 
-use std::io::{self, Write};
+use std::io;
 #[cfg(unix)]
 use std::os::fd::{AsFd, BorrowedFd};
 
@@ -78,10 +78,25 @@ fn not_json(error: serde_json::Error) -> CliError {
 /// # Errors
 /// Fails on any I/O error other than a closed pipe, such as a full disk.
 pub(crate) fn write(bytes: &[u8]) -> Result<Delivery, CliError> {
-    let mut out = io::stdout().lock();
-    match out.write_all(bytes).and_then(|()| out.flush()) {
+    match write_all(bytes) {
         Ok(()) => Ok(Delivery::Written),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Delivery::NoReader),
         Err(error) => Err(CliError::new(exit::INTERNAL, format!("cannot print: {error}"))),
     }
+}
+
+/// Unlike the standard library, also waits if another program has made stdout non-blocking.
+#[cfg(unix)]
+fn write_all(bytes: &[u8]) -> io::Result<()> {
+    let out = io::stdout().lock();
+    Ok(crate::output::stderr::write_to(out.as_fd(), bytes, None)?)
+}
+
+#[cfg(windows)]
+fn write_all(bytes: &[u8]) -> io::Result<()> {
+    use std::io::Write;
+
+    let mut out = io::stdout().lock();
+    out.write_all(bytes)?;
+    out.flush()
 }

@@ -20,6 +20,11 @@ pub(super) fn advice(program: &str, is_for_item: bool) -> Option<String> {
     if let Some(file) = find(program) {
         return Some(missing_interpreter(&file));
     }
+    // This is how bash passes on a function after `export -f`.
+    if env::var_os(format!("BASH_FUNC_{program}%%")).is_some() {
+        let script = quoted(&format!(r#"{program} "$@""#));
+        return Some(format!("it is a shell function: write bash -c {script} bash in its place"));
+    }
     if Path::new(program).is_file() {
         return Some(format!("it is not in PATH: write ./{}", quoted(program)));
     }

@@ -396,6 +396,8 @@ fn empty_list_must_be_deliberate_only_under_once() {
             let output = run(&["--once", "job"], &script);
             assert_code(&output, 122);
             assert!(stderr(&output).contains(&format!("&& {empty_list}; }}")), "{output:?}");
+            // The outer job decides what counts as a success.
+            assert!(stderr(&output).contains("exiting with 122"), "{output:?}");
         }
         assert_code(&run(&["--once", "job"], &format!("{empty_list} | {each}")), 0);
         assert_eq!(sandbox.state("job"), "done");
@@ -449,6 +451,25 @@ fn echo_is_refused_except_in_a_dry_run() {
     for printed in ["echo\na\n", ""] {
         assert_eq!(stdout(&call(&["--", "printf", r"%s\n", "echo"])), printed);
     }
+}
+
+#[test]
+fn exported_shell_function_gets_a_hint_that_runs_it() {
+    let sandbox = Sandbox::new();
+    let program = env!("CARGO_BIN_EXE_leaselock");
+    let call = |command: &str| {
+        let script = format!(
+            "note() {{ {NOTE}; }}; export -f note; echo 'a b' | {program} each job -- {command}"
+        );
+        sandbox.output(&["run", "outer", "--", "bash", "-c", &script])
+    };
+    let output = call("note");
+    assert_code(&output, 127);
+    let hinted = r#"bash -c 'note "$@"' bash"#;
+    assert!(stderr(&output).contains(hinted), "{output:?}");
+
+    assert_code(&call(hinted), 0);
+    assert_eq!(done(&sandbox), ["a b"]);
 }
 
 #[test]
@@ -644,6 +665,24 @@ fn item_that_needs_quoting_fails_in_a_remote_command() {
     let through_stdin = r#"printf "%s\0" "$LEASELOCK_ITEM" | ./ssh host xargs -0 ./note"#;
     check_quoting(&["./ssh", "host", "./note", "{}"], &["sh", "-c", through_stdin]);
     check_quoting(&["nice", "./ssh", "host", "./note"], &["sh", "-c", through_stdin]);
+}
+
+#[test]
+fn percent_sign_needs_quoting_only_in_a_setting_of_ssh() {
+    let sandbox = Sandbox::new();
+    for (line, item, would_run) in [
+        ("flock file -c x{}", "hour=2027-01-08%2010%3A00", true),
+        ("ssh -o ProxyCommand=x host ls {}", "50%", true),
+        ("ssh host ls {}", "50% off", false),
+        ("ssh -o RemoteCommand=x{} host", "50%h", false),
+        ("flock file ssh host -oProxyCommand=x{}", "50%h", false),
+    ] {
+        let mut command = sandbox.leaselock(&["each", "--dry-run", "job", "--"]);
+        command.args(line.split(' '));
+        let output = finish(&mut feed(&sandbox, command, item));
+        assert_code(&output, 0);
+        assert_eq!(stdout(&output).contains(item), would_run, "{output:?}");
+    }
 }
 
 #[test]

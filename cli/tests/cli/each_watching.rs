@@ -1,8 +1,10 @@
 //! Tests what a user sees of a batch: progress, grouped failures, `--tag` and `--joblog`.
 
 use std::fs::{self, File};
+use std::io::{self, Read, Write};
 use std::process::{Command, Output};
 
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::signal::{Signal, kill};
 
 use crate::schema::Schema;
@@ -197,6 +199,25 @@ fn tags_stay_with_their_items_when_the_pipes_are_full() {
     let text = stdout(&output);
     assert_eq!(text.lines().count(), 200_000);
     assert!(text.lines().all(|line| line.split_once('\t').is_some_and(|(tag, it)| tag == it)));
+}
+
+#[test]
+fn output_waits_for_a_full_pipe_that_is_non_blocking() {
+    let sandbox = Sandbox::new();
+    let (mut reader, mut writer) = io::pipe().unwrap();
+    fcntl(&writer, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).unwrap();
+    while writer.write(b"\n").is_ok() {}
+
+    let script = r#"echo "$1""#;
+    let mut parent = each(&sandbox, &["-j2"], &["a", "b"], script).stdout(writer).spawn().unwrap();
+    wait_until("both items are done", || {
+        sandbox.state("job/a") == "done" && sandbox.state("job/b") == "done"
+    });
+
+    let mut text = String::new();
+    reader.read_to_string(&mut text).unwrap();
+    assert!(parent.wait().unwrap().success());
+    assert_eq!(sorted_lines(text.trim_start()), ["a", "b"]);
 }
 
 #[test]

@@ -185,8 +185,8 @@ fn read_error(error: &io::Error) -> CliError {
 }
 
 fn no_list_error(is_null_separated: bool) -> CliError {
-    let message = "stdin is empty, so the program that makes the list may have failed: not counted \
-                   as a success for the outer --once, --once-per or `each`";
+    let message = "stdin is empty, so the program that makes the list may have failed: exiting \
+                   with 122, so that the outer --once, --once-per or `each` can fail";
     let empty_item = if is_null_separated { r"printf '\0'" } else { "echo" };
     CliError::new(exit::UNFINISHED, message).hint(format!(
         "if the list may be empty, end it with `{empty_item}`, as in `{{ ./make-list && {empty_item}; }} | leaselock each …`"

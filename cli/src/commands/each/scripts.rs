@@ -111,7 +111,10 @@ impl ScriptRunner {
                 while arguments.next_operand().is_some() {}
                 arguments.values_of(&["c", "command"])
             }
-            Self::Ssh => scripts_of_ssh(arguments),
+            Self::Ssh => {
+                let SshScripts { remote_command, settings } = scripts_of_ssh(arguments);
+                [remote_command, settings].concat()
+            }
         }
     }
 }
@@ -121,6 +124,14 @@ pub(super) fn is_item_in_script_of_shell(command: &[&str]) -> bool {
     let shells = (0..command.len()).filter(|&position| is_shell(command[position]));
     let mut scripts = shells.filter_map(|position| script_among(&command[position + 1..]));
     scripts.any(|script| script.contains(PLACEHOLDER))
+}
+
+/// Whether the item would become part of a setting such as `ProxyCommand`, in which ssh expands
+/// tokens such as `%h`.
+pub(super) fn is_item_in_setting_of_ssh(command: &[&str]) -> bool {
+    let calls = (0..command.len()).filter(|&position| file_name(command[position]) == "ssh");
+    let mut settings = calls.flat_map(|position| scripts_of_ssh(&command[position + 1..]).settings);
+    settings.any(|setting| setting.contains(PLACEHOLDER))
 }
 
 fn scripts_of_su<'a>(arguments: &'a [&'a str]) -> Vec<&'a str> {
@@ -151,22 +162,27 @@ fn scripts_of_flock<'a>(arguments: &'a [&'a str]) -> Vec<&'a str> {
     [before_file.values_of(&names), after_file.values_of(&names)].concat()
 }
 
+/// The arguments of ssh that a shell executes.
+struct SshScripts<'a> {
+    remote_command: Vec<&'a str>,
+    /// `RemoteCommand`, `ProxyCommand` and the like.
+    settings: Vec<&'a str>,
+}
+
 /// ssh accepts options on both sides of the destination. It joins all the words after them with
 /// spaces, and without quoting, to form the remote command.
-fn scripts_of_ssh<'a>(arguments: &'a [&'a str]) -> Vec<&'a str> {
+fn scripts_of_ssh<'a>(arguments: &'a [&'a str]) -> SshScripts<'a> {
     let mut arguments = Arguments::new(arguments, &SSH);
     let _destination = arguments.next_operand();
-    let mut scripts = Vec::from_iter(arguments.next_operand());
-    scripts.extend(arguments.rest());
+    let mut remote_command = Vec::from_iter(arguments.next_operand());
+    remote_command.extend(arguments.rest());
 
-    // A shell also runs the settings `RemoteCommand`, `ProxyCommand` and `LocalCommand`.
-    for setting in arguments.values_of(&["o"]) {
+    let mut settings = arguments.values_of(&["o"]);
+    settings.retain(|setting| {
         let name = setting.split(['=', ' ', '\t']).next().unwrap_or_default();
-        if name.to_ascii_lowercase().ends_with("command") {
-            scripts.push(setting);
-        }
-    }
-    scripts
+        name.to_ascii_lowercase().ends_with("command")
+    });
+    SshScripts { remote_command, settings }
 }
 
 /// Whether the word that follows `before` is the `ssh` of `rsync -e ssh`. The words after that are

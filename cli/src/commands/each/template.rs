@@ -78,6 +78,10 @@ pub(super) fn misreader_of(item: &str, template: &[OsString]) -> Option<ScriptRu
     if is_plain(item) {
         return None;
     }
+    // `%` means nothing to a shell, but ssh expands it in a setting.
+    if is_plain(&item.replace('%', "_")) && !inspect(template, scripts::is_item_in_setting_of_ssh) {
+        return None;
+    }
     inspect(template, ScriptRunner::find)
 }
 

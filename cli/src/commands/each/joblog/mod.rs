@@ -5,7 +5,7 @@
 
 use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileTypeExt;
@@ -20,6 +20,7 @@ use crate::commands::each::attempt::{Attempt, AttemptEnd};
 use crate::commands::each::joblog::earlier::EarlierLog;
 use crate::commands::each::joblog::format::{Format, HEADING};
 use crate::output::exit::{self, CliError};
+use crate::output::stderr;
 
 mod earlier;
 mod format;
@@ -120,7 +121,8 @@ impl LogFile {
     fn write(&mut self, cells: &[String; HEADING.len()]) -> io::Result<()> {
         let ending = std::mem::take(&mut self.missing_ending);
         let row = format!("{ending}{}\n", cells.join(self.format.separator()));
-        self.file.write_all(row.as_bytes())
+        // The file may be our stdout, which another program may have made non-blocking.
+        Ok(stderr::write_to(self.file.as_fd(), row.as_bytes(), None)?)
     }
 }
 
