@@ -58,7 +58,7 @@ class Workers(unittest.TestCase):
         (self.folder / "in").mkdir()
         (self.folder / "load.sh").write_text(LOAD_SH)
         (self.folder / "load.sh").chmod(0o755)
-        self.files = [b"%03d.csv" % number for number in range(250)]
+        self.files = [b"%04d.csv" % number for number in range(2000)]
 
     def create(self, names, content=""):
         for name in names:
@@ -115,19 +115,36 @@ class InTheShell(Workers):
 
     def test_bad_file_fails_only_its_chunk(self):
         self.create(self.files)
-        self.create([b"150.csv"], "bad")
-        self.assertEqual(self.load(), (False, self.files[:150] + self.files[200:]))
+        self.create([b"0500.csv"], "bad")
+        succeeded, loaded = self.load()
+        self.assertFalse(succeeded)
 
-        self.create([b"150.csv"])
-        self.assertEqual(self.load(), (True, self.files[100:200]))
+        self.create([b"0500.csv"])
+        succeeded, chunk = self.load()
+        self.assertTrue(succeeded)
+        self.assert_is_one_short_stretch(chunk)
+        self.assertEqual(loaded, [file for file in self.files if not b"0500.csv" <= file <= chunk[-1]])
 
-    def test_changed_list_repeats_its_chunks_and_skips_no_file(self):
+    def test_new_file_repeats_only_its_neighbours(self):
         self.create(self.files)
         self.load()
-        self.create([b"999.csv"])
-        self.assertEqual(self.load(), (True, [*self.files[200:], b"999.csv"]))
-        self.create([b"0.csv"])
-        self.assertEqual(self.load(), (True, [b"0.csv", *self.files, b"999.csv"]))
+        for new in (b"0.csv", b"0500a.csv", b"last.csv"):
+            self.create([new])
+            self.files = sorted([*self.files, new])
+            succeeded, loaded = self.load()
+            self.assertTrue(succeeded)
+            self.assertIn(new, loaded)
+            self.assert_is_one_short_stretch(loaded)
+
+    def test_long_names_end_a_chunk_before_it_is_too_long_for_an_item(self):
+        names = [b"%03d" % number + "é".encode() * 120 for number in range(600)]
+        self.create(names)
+        self.assertEqual(self.load(), (True, names))
+
+    def assert_is_one_short_stretch(self, loaded):
+        start = self.files.index(loaded[0])
+        self.assertEqual(loaded, self.files[start : start + len(loaded)])
+        self.assertLess(len(loaded), len(self.files) / 2)
 
 
 class InPython(InTheShell):
@@ -162,7 +179,7 @@ class InOneFolder(Workers):
         self.assertEqual(self.load_beside_another_worker(SHELL), (True, self.files))
 
     def test_control_with_the_list_in_a_file(self):
-        recipe = re.sub(r"chunks=\$\((.*bash)\)\n", r"\1 >chunks\n", SHELL, flags=re.DOTALL).replace(
+        recipe = re.sub(r"chunks=\$\((.*')\)\n", r"\1 >chunks\n", SHELL, flags=re.DOTALL).replace(
             '<<<"$chunks"', "<chunks"
         )
         self.assertEqual(self.load_beside_another_worker(recipe), (True, []))
