@@ -348,7 +348,7 @@ fn any_text_is_an_item() {
 fn empty_list_is_done_and_quiet_prints_nothing() {
     let sandbox = Sandbox::new();
     for (items, printed) in [("", ""), ("\n\n", ""), ("a\r\n", "<a> a\n")] {
-        let command = sandbox.leaselock(&["-q", "each", "job", "--", "echo", "<{}>", "{}"]);
+        let command = sandbox.leaselock(&["-q", "each", "job", "--", "printf", r"<{}> %s\n", "{}"]);
         let output = finish(&mut feed(&sandbox, command, items));
         assert_code(&output, 0);
         assert_eq!((stdout(&output).as_str(), stderr(&output).as_str()), (printed, ""));
@@ -396,6 +396,8 @@ fn empty_list_must_be_deliberate_only_under_once() {
             let output = run(&["--once", "job"], &script);
             assert_code(&output, 122);
             assert!(stderr(&output).contains(&format!("&& {empty_list}; }}")), "{output:?}");
+            // The outer job decides what counts as a success.
+            assert!(stderr(&output).contains("exiting with 122"), "{output:?}");
         }
         assert_code(&run(&["--once", "job"], &format!("{empty_list} | {each}")), 0);
         assert_eq!(sandbox.state("job"), "done");
@@ -428,6 +430,46 @@ fn bad_input_is_refused_before_any_work() {
         assert!(stderr(&output).contains(message), "{output:?}");
     }
     assert!(sandbox.stored().is_empty());
+}
+
+#[test]
+fn echo_is_refused_except_in_a_dry_run() {
+    let sandbox = Sandbox::new();
+    let call = |arguments: &[&str]| {
+        let command = sandbox.leaselock(&[&["each", "job"], arguments].concat());
+        finish(&mut feed(&sandbox, command, "a\n"))
+    };
+    for echo in ["echo", "/bin/echo", "/usr/bin/echo"] {
+        let output = call(&["--", echo, "./load.sh", "{}"]);
+        assert_code(&output, 64);
+        assert!(stderr(&output).contains("--dry-run"), "{output:?}");
+        assert_eq!(stdout(&call(&["--dry-run", "--", echo])), format!("{echo} a\n"));
+    }
+    assert_eq!(sandbox.state("job/a"), "absent");
+
+    // The hint's filter prints an item only once. As an argument, `echo` is just a word.
+    for printed in ["echo\na\n", ""] {
+        assert_eq!(stdout(&call(&["--", "printf", r"%s\n", "echo"])), printed);
+    }
+}
+
+#[test]
+fn exported_shell_function_gets_a_hint_that_runs_it() {
+    let sandbox = Sandbox::new();
+    let program = env!("CARGO_BIN_EXE_leaselock");
+    let call = |command: &str| {
+        let script = format!(
+            "note() {{ {NOTE}; }}; export -f note; echo 'a b' | {program} each job -- {command}"
+        );
+        sandbox.output(&["run", "outer", "--", "bash", "-c", &script])
+    };
+    let output = call("note");
+    assert_code(&output, 127);
+    let hinted = r#"bash -c 'note "$@"' bash"#;
+    assert!(stderr(&output).contains(hinted), "{output:?}");
+
+    assert_code(&call(hinted), 0);
+    assert_eq!(done(&sandbox), ["a b"]);
 }
 
 #[test]
@@ -626,6 +668,24 @@ fn item_that_needs_quoting_fails_in_a_remote_command() {
 }
 
 #[test]
+fn percent_sign_needs_quoting_only_in_a_setting_of_ssh() {
+    let sandbox = Sandbox::new();
+    for (line, item, would_run) in [
+        ("flock file -c x{}", "hour=2027-01-08%2010%3A00", true),
+        ("ssh -o ProxyCommand=x host ls {}", "50%", true),
+        ("ssh host ls {}", "50% off", false),
+        ("ssh -o RemoteCommand=x{} host", "50%h", false),
+        ("flock file ssh host -oProxyCommand=x{}", "50%h", false),
+    ] {
+        let mut command = sandbox.leaselock(&["each", "--dry-run", "job", "--"]);
+        command.args(line.split(' '));
+        let output = finish(&mut feed(&sandbox, command, item));
+        assert_code(&output, 0);
+        assert_eq!(stdout(&output).contains(item), would_run, "{output:?}");
+    }
+}
+
+#[test]
 #[ignore = "needs flock and script"]
 fn item_that_needs_quoting_fails_in_the_script_of_flock_or_script() {
     require("flock");
@@ -672,7 +732,7 @@ fn lines_of_several_jobs_are_not_mixed_up() {
 fn output_that_cannot_be_written_is_an_error() {
     let sandbox = Sandbox::new();
     let program = env!("CARGO_BIN_EXE_leaselock");
-    let line = format!("seq 2 | {program} each -j2 job -- echo > /dev/full");
+    let line = format!("seq 2 | {program} each -j2 job -- printf '%s\\n' > /dev/full");
     let output = sandbox.output(&["run", "pipeline", "--", "sh", "-c", &line]);
     assert!(!output.status.success() && stderr(&output).contains("output is lost"), "{output:?}");
 }
