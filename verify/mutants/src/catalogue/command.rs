@@ -44,7 +44,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "left-work-repeats",
         mistake: "every host repeats a job that leaves a helper in its session",
         caught_by: Rust("cli", "given_up::work_is_not_repeated_until_forget_or_the_hinted_limit"),
-        edits: &[replace("cli/src/supervisor/term.rs", "child.would_end_alike()", "false")],
+        edits: &[replace("cli/src/supervisor/term.rs", "if «child.would_end_alike()»", "false")],
     },
     Mutant {
         name: "control-c-is-success",
