@@ -333,6 +333,7 @@ has_package() { # package
         iproute2) program=ip ;;
         mariadb-server-core) program=/usr/sbin/mariadbd ;;
         musl-tools) program=musl-gcc ;;
+        openssh-client) program=ssh ;;
         openssh-server) program=sshd ;;
         procps) program='ps' ;;
         qemu-user-static) program=qemu-aarch64-static ;;
