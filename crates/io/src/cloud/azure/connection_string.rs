@@ -92,7 +92,7 @@ pub(super) fn apply(
             }
         }
     } else if string.is_for_container && rank == Rank::Variable && is_named_for_this_store {
-        // It may be another program's, while this store has a login of its own.
+        // The string may be another program's, and applying it would replace this store's login.
         let message = format!("{origin} names a container, but no AccountName");
         return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint(
             "add AccountName to use it for this store, or ignore it with the empty store option \
