@@ -10,7 +10,7 @@ use proto::types::error::{Error, ErrorKind, Result};
 use crate::admin::forget::{Forget, Forgotten};
 use crate::admin::listing::Listing;
 use crate::driver::client::Client;
-use crate::each::{Each, NEW_PREFIX_HINT, Part};
+use crate::each::{Each, Part};
 use crate::election::Election;
 use crate::history::{self, History};
 use crate::once::Once;
@@ -177,11 +177,14 @@ impl Once {
     }
 
     async fn forget_unless_batch(&self, order: Forget) -> Result<Forgotten> {
+        const HINT: &str =
+            "to run the items again, forget their keys, or run `leaselock forget PREFIX/`";
+
         let key = self.key();
         // The caller would expect the batch's items to run again, but they wouldn't.
         if let Some((prefix, Part::Batch)) = Part::of(key) {
             let message = format!("{key:?} cannot be forgotten: the batch {prefix:?} needs it");
-            return Err(Error::new(ErrorKind::InvalidName, message).with_hint(NEW_PREFIX_HINT));
+            return Err(Error::new(ErrorKind::InvalidName, message).with_hint(HINT));
         }
 
         match self.forget_any(order).await {
@@ -189,8 +192,8 @@ impl Once {
                 let Ok(Some(_)) = store_for_reading(self.client()).each(key).plan().await else {
                     return Err(error);
                 };
-                let message = format!("{key:?} is a batch, which cannot be forgotten as a whole");
-                Err(Error::new(ErrorKind::NotHeld, message).with_hint(NEW_PREFIX_HINT))
+                let message = format!("{key:?} is a batch, not a key");
+                Err(Error::new(ErrorKind::NotHeld, message).with_hint(HINT))
             }
             outcome => outcome,
         }

@@ -8,10 +8,6 @@ use crate::storage::key::escape::escape;
 
 const BATCH: &str = "=batch";
 
-/// The hint for a user who tries to restart a batch.
-pub(crate) const NEW_PREFIX_HINT: &str =
-    "a batch cannot be restarted: to run all its items again, choose a new prefix";
-
 /// The part of a batch that a record's name refers to. See [`Part::of`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

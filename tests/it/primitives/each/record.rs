@@ -115,7 +115,7 @@ async fn forget_refuses_a_batch_and_its_own_record() {
 
     for name in ["job", "job/=batch"] {
         let refusal = store.once(name).forget(Forget::force()).await.expect_err(name);
-        assert!(refusal.hint().is_some_and(|hint| hint.contains("new prefix")), "{refusal}");
+        assert!(refusal.hint().is_some_and(|hint| hint.contains("their keys")), "{refusal}");
     }
     assert_eq!(fleet.inspect().await.succeeded, 1);
 }
