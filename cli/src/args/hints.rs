@@ -160,6 +160,13 @@ fn hint_for_unknown(unknown: &str) -> Option<&'static str> {
         "--retry-failed" | "--resume" | "--resume-failed" => {
             "repeat the same `each`, with a higher --max-attempts if it has one"
         }
+        "--delay" | "--rate" | "--rate-limit" => {
+            "to pace all hosts, run `leaselock run pace/NAME -- sleep 0.2` before each request"
+        }
+        "--period" => {
+            "--once-per sets a schedule; to redo a past period, pass its date to a plain run, as \
+             in `leaselock run JOB -- ./job 2027-01-05`"
+        }
         "--results" => "`each --tag` labels the output, and `each --joblog FILE` logs each attempt",
         "-P" | "--max-procs" | "--parallel" | "--concurrency" | "--workers" => {
             "`each --jobs N` works on N items at a time, and `run --limit N` admits N holders"

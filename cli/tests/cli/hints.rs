@@ -47,6 +47,15 @@ fn timeout_is_refused_because_it_has_two_meanings() {
 }
 
 #[test]
+fn options_for_pacing_and_past_periods_point_to_a_plain_run() {
+    let sandbox = Sandbox::new();
+    for line in ["each --delay 0.2 a -- true", "each --rate=5 a -- true", "run --rate 5 a true"] {
+        says(&sandbox, line, 64, "`leaselock run pace/NAME -- sleep 0.2`");
+    }
+    says(&sandbox, "run --once-per @daily --period 2027-01-05 a -- true", 64, "a plain run");
+}
+
+#[test]
 fn unknown_option_gets_a_tip_only_for_a_slip() {
     let sandbox = Sandbox::new();
     for (line, wrong_guess) in [
