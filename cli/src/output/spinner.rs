@@ -15,6 +15,14 @@ pub(crate) const TICK: Duration = Duration::from_millis(125);
 const FRAMES: [char; 4] = ['⠋', '⠙', '⠴', '⠦'];
 /// Moves the cursor to the start of the line, and erases the line.
 const CLEAR: &str = "\r\x1b[2K";
+/// The width of a progress bar, in characters.
+const BAR_WIDTH: usize = 12;
+
+/// Renders a progress bar, such as `[######------]`.
+pub(crate) fn bar(done: usize, total: usize) -> String {
+    let filled = (done * BAR_WIDTH).checked_div(total).unwrap_or(BAR_WIDTH);
+    format!("[{:-<BAR_WIDTH$}]", "#".repeat(filled))
+}
 
 /// An animated status line, which is erased on drop.
 #[derive(Debug, Default)]

@@ -17,14 +17,12 @@ use crate::clock::Timestamp;
 use crate::commands::each::gauge::Reading;
 use crate::commands::each::relay::{Relay, Target};
 use crate::output::exit::CliError;
-use crate::output::spinner::{DELAY, Spinner, TICK};
+use crate::output::spinner::{self, DELAY, Spinner, TICK};
 use crate::output::{layout, screen, stderr};
 use crate::supervisor::job::Job;
 
 /// How often to print progress when there's no bar. Each report adds a line to the user's log.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// The width of the bar, in characters.
-const BAR_WIDTH: usize = 12;
 
 pub(super) struct Display {
     /// When the last progress line was printed. `None` if there's a bar.
@@ -124,8 +122,7 @@ fn pass_on(mut relay: Relay, has_bar: bool, next_frame: &Mutex<Frame>) -> Option
 ///
 /// To fit `width`, drops the bar and then whole parts of the text, because a cut number would lie.
 fn bar(reading: &Reading, width: usize) -> String {
-    let filled = (reading.ended * BAR_WIDTH).checked_div(reading.total).unwrap_or(BAR_WIDTH);
-    let line = format!("[{:-<BAR_WIDTH$}] {}", "#".repeat(filled), reading.text);
+    let line = format!("{} {}", spinner::bar(reading.ended, reading.total), reading.text);
     if line.width() <= width {
         return line;
     }
