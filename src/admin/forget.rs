@@ -6,7 +6,7 @@
 use leaselock_io::runtime::log_queue::log_later;
 use proto::lease::DEFAULT_REQUEST_TIMEOUT;
 use proto::machine::{MAX_CONFLICTS, Snapshot, too_many_conflicts};
-use proto::protocol::once;
+use proto::protocol::{cursor, once};
 use proto::record::{Kind, PendingBreak, Record};
 use proto::types::error::{Error, ErrorKind, Result};
 use proto::types::holder::HolderId;
@@ -65,6 +65,9 @@ pub struct Forgotten {
     pub done: Option<Completed>,
     /// The number of failed attempts, or 0 if the key was done.
     pub attempts: u32,
+    /// For a scheduled job, the cursor that the next run will receive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_cursor: Option<String>,
 }
 
 /// Erases the result or failed attempts in `target`'s record, and returns what was erased.
@@ -104,8 +107,9 @@ pub(crate) async fn run(target: &LockTarget, request: Forget) -> Result<Forgotte
             let expected = aimed_at.as_ref().map(|(token, _)| *token).or(expected);
             let token = run_to_forget(&key, current, expected)?;
             let done = current.done.as_deref().cloned().map(Completed::from);
-            let forgotten = Forgotten { done, attempts: current.attempts };
             let erased = once::forget(current, forgetting.clone(), store.clock.now().wall);
+            let next_cursor = cursor::received(&erased).map(str::to_owned);
+            let forgotten = Forgotten { done, attempts: current.attempts, next_cursor };
             if handle.save(&snapshot, &erased).await? {
                 log_later!(
                     WARN,

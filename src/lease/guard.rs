@@ -28,8 +28,12 @@ use futures::future::{self, BoxFuture, FutureExt, Shared};
 #[cfg(feature = "schedule")]
 use leaselock_io::runtime::clock::WallTime;
 use leaselock_io::runtime::log_queue;
+#[cfg(feature = "schedule")]
+use leaselock_io::runtime::mutex::Mutex;
 use leaselock_io::runtime::tasks::Spawn;
 use proto::lease::{LeaseOp, LossReason, ReleaseKind, ReleaseOutcome, lost};
+#[cfg(feature = "schedule")]
+use proto::protocol::cursor::NewCursor;
 use proto::record::{Explanation, PastHolder, Payload};
 use proto::types::error::{Error, ErrorKind, Result};
 use proto::types::holder::HolderId;
@@ -83,6 +87,8 @@ struct ScheduledRun {
     /// The number of missed periods just before `period`.
     missed: u32,
     key: String,
+    received_cursor: Option<Box<str>>,
+    new_cursor: Mutex<Option<NewCursor>>,
 }
 
 type SharedRelease = Shared<BoxFuture<'static, Result<ReleaseOutcome>>>;
@@ -113,9 +119,21 @@ impl LockGuard {
     /// The key uses `stored_start`, the start of the record's period. Hosts may disagree on
     /// `period`, but their attempts at one period must all send the same idempotency key.
     #[cfg(feature = "schedule")]
-    pub(crate) fn set_period(&mut self, period: Period, missed: u32, stored_start: WallTime) {
+    pub(crate) fn set_period(
+        &mut self,
+        period: Period,
+        missed: u32,
+        stored_start: WallTime,
+        cursor: Option<&str>,
+    ) {
         let key = format!("{}@{}", self.name(), stored_start.micros().div_euclid(1_000_000));
-        self.scheduled = Some(Box::new(ScheduledRun { period, missed, key }));
+        self.scheduled = Some(Box::new(ScheduledRun {
+            period,
+            missed,
+            key,
+            received_cursor: cursor.map(Box::from),
+            new_cursor: Mutex::new(None),
+        }));
     }
 
     /// Returns the period that this run of [`Store::once_per`](crate::Store::once_per) is for, or
@@ -139,6 +157,68 @@ impl LockGuard {
     #[cfg(feature = "schedule")]
     pub fn missed_periods(&self) -> u32 {
         self.scheduled.as_deref().map_or(0, |run| run.missed)
+    }
+
+    /// Returns the scheduled job's cursor, such as a watermark: the latest text that a success
+    /// [set](Self::set_cursor) in an earlier period.
+    ///
+    /// Every attempt at a period receives the same cursor, and so does a rerun after
+    /// [`forget`](crate::once::Once::forget). Returns `None` until a success has set one, or if the
+    /// guard has no schedule.
+    ///
+    /// **Name each output after this cursor, or upsert.** A run can write its rows and then fail,
+    /// and the next period reads them again.
+    ///
+    /// Requires the `schedule` feature.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// # async fn load_rows_after(id: &str) -> leaselock::Result<Option<String>> { Ok(None) }
+    /// let daily = leaselock::schedule::Schedule::parse("@daily", Some("UTC"))?;
+    /// let job = store.once_per("load/orders", daily);
+    /// job.run(async |guard| match load_rows_after(guard.cursor().unwrap_or("0")).await? {
+    ///     Some(last_id) => guard.set_cursor(&last_id),
+    ///     None => Ok(()),
+    /// })
+    /// .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[cfg(feature = "schedule")]
+    pub fn cursor(&self) -> Option<&str> {
+        self.scheduled.as_deref()?.received_cursor.as_deref()
+    }
+
+    /// Sets the [cursor](Self::cursor) that later periods receive if this run succeeds.
+    ///
+    /// This sends no request, and doesn't change what `cursor` returns. The write that records the
+    /// success stores the last text that was set. If none was, the job keeps its cursor. It also
+    /// does if this run lost its lease and another run began before the success was recorded,
+    /// because that run may have replaced the output.
+    ///
+    /// Requires the `schedule` feature.
+    ///
+    /// # Errors
+    /// [`InvalidOptions`](ErrorKind::InvalidOptions) if the guard has no schedule, or if `text` is
+    /// empty, longer than 16 KiB, or exactly `null`, `NULL`, `None`, `undefined`, `NaN` or `<nil>`.
+    #[cfg(feature = "schedule")]
+    pub fn set_cursor(&self, text: impl AsRef<str>) -> Result<()> {
+        let Some(run) = &self.scheduled else {
+            let message = format!("{:?} has no cursor, because it has no schedule", self.name());
+            return Err(Error::new(ErrorKind::InvalidOptions, message)
+                .with_hint("set the cursor on the guard of a `once_per` run"));
+        };
+        let cursor = NewCursor::new(text.as_ref(), self.token())?;
+        *run.new_cursor.lock() = Some(cursor);
+        Ok(())
+    }
+
+    /// Returns the cursor that was last [set](Self::set_cursor).
+    #[cfg(feature = "schedule")]
+    pub(crate) fn new_cursor(&self) -> Option<NewCursor> {
+        self.scheduled.as_deref()?.new_cursor.lock().clone()
     }
 
     /// Returns the lock's name.

@@ -21,8 +21,8 @@ use leaselock_io::runtime::clock::{BootTime, ClockReading, WallTime};
 use leaselock_io::runtime::mutex::Mutex;
 use proto::inspect::PeriodInfo;
 use proto::machine::{Snapshot, Update, Wait, wrong_kind};
-use proto::protocol::period;
 use proto::protocol::period::{OwnPeriod, Position};
+use proto::protocol::{cursor, period};
 use proto::record::{HolderEntry, Kind, OnceResult, PeriodEntry, Record, cut_to_fit};
 use proto::storage::max_drift;
 use proto::types::error::{Error, ErrorKind, Result};
@@ -219,7 +219,7 @@ impl<'a> PeriodCall<'a> {
         }
     }
 
-    /// Sets the period on `guard`, and returns that period's start as stored in the record.
+    /// Sets the period and cursor on `guard`, and returns that period's start as stored in the record.
     ///
     /// Returns `None` if no work may run under the guard, because the call is late or the guard's
     /// entry isn't in the call's period (hazard H72).
@@ -248,7 +248,7 @@ impl<'a> PeriodCall<'a> {
             };
             tracing::warn!(target: WARNINGS, "{name}: no success in {periods} before {period}");
         }
-        guard.set_period(period, recorded.missed, recorded.start);
+        guard.set_period(period, recorded.missed, recorded.start, cursor::received(&record));
         Some(recorded.start)
     }
 

@@ -265,6 +265,7 @@ impl Success {
             let error = match self.attempt(&target, update, &mut lost_entries).await {
                 Ok(Progress::Reacquired) => continue,
                 Ok(Progress::Recorded) => {
+                    self.warn_if_cursor_was_dropped(&target);
                     unrecorded.remove(&target.name, &self);
                     break Ok(());
                 }
@@ -350,6 +351,24 @@ impl Success {
             AcquireOutcome::Busy { .. } | AcquireOutcome::Free(_) | AcquireOutcome::Done(_) => {
                 Ok(Progress::Superseded)
             }
+        }
+    }
+
+    /// Warns if this success was recorded without its cursor, because another run had followed it.
+    fn warn_if_cursor_was_dropped(&self, target: &LockTarget) {
+        if self.completion.cursor.is_none() {
+            return;
+        }
+        let record = target.record().ok().and_then(|handle| handle.last_seen());
+        let done = record.as_ref().and_then(|record| record.done.as_ref());
+        if done.is_some_and(|done| done.cursor.is_none()) {
+            let key = target.name.clone();
+            log_later!(
+                WARN,
+                target: "leaselock::schedule",
+                "{key}: the success was recorded late, and another run may have replaced its \
+                 output, so the next period receives the old cursor"
+            );
         }
     }
 

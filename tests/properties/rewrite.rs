@@ -10,6 +10,7 @@ use leaselock::clock::{BootTime, ClockReading, WallTime};
 use leaselock::{FencingToken, HolderId, Payload};
 use proto::protocol::admission::Access;
 use proto::protocol::admission::queue::{ListedTicket, Listing, admit_waiters};
+use proto::protocol::cursor::NewCursor;
 use proto::protocol::expiry::{
     Evidence, Expiry, ExpiryRule, Observations, TicketStatus, TicketStatuses, ticket,
 };
@@ -18,7 +19,9 @@ use proto::protocol::lock::{
     remove, renew, resize,
 };
 use proto::protocol::once::{Completion, finish};
-use proto::record::{EndReason, Kind, Mode, PendingBreak, Record, StoredResult, Ticket};
+use proto::record::{
+    EndReason, Kind, MAX_CURSOR, Mode, PendingBreak, Record, StoredResult, Ticket,
+};
 use serde_json::Value;
 
 use super::generators::owner_with;
@@ -177,6 +180,7 @@ fn results_of_all_operations(current: &Record) -> Vec<(&'static str, Record)> {
             result: StoredResult::Value(payload()),
             fingerprint: Some("f".repeat(64)),
             retention: Some(Duration::from_secs(1)),
+            cursor: NewCursor::new(&"c".repeat(MAX_CURSOR), entry.token).ok(),
         };
         let decisions = [
             ("renew", renew(current, own, all, wall)),

@@ -109,6 +109,11 @@ impl AnyGuard {
         Some((run.guard().period()?, run.guard().missed_periods()))
     }
 
+    /// With `--once-per`, returns the run's guard, which has the job's cursor.
+    pub(crate) fn scheduled(&self) -> Option<&LockGuard> {
+        self.guards().first().filter(|guard| guard.period().is_some())
+    }
+
     /// Completes when another process is waiting for one of the locks.
     pub(crate) fn wanted(&self) -> BoxFuture<'static, ()> {
         match self {

@@ -146,6 +146,7 @@ fn reason_text(reason: KeptReason, older_than: Duration) -> String {
         KeptReason::Held => "may still be held",
         KeptReason::ResultRetained => "succeeded, and the retention has not expired",
         KeptReason::ResultForever => "succeeded, without a retention (see `leaselock forget`)",
+        KeptReason::Cursor => "with the cursor of a scheduled job",
         KeptReason::Payload => "with a payload (see --also payloads)",
         KeptReason::Crashed => "last holder crashed, failed or was stopped (see --also crashes)",
         KeptReason::Resized => "semaphores whose limit `leaselock resize` has changed",

@@ -131,6 +131,9 @@ pub(super) fn lines(info: &LockInfo) -> Vec<String> {
     if let Some(period) = &info.period {
         lines.extend(period_lines(period));
     }
+    if let Some(cursor) = &info.cursor {
+        lines.push(field("cursor", &format::printable(cursor)));
+    }
     for holder in &info.holders {
         lines.extend(holder_lines(holder, kind));
     }
@@ -261,13 +264,20 @@ fn done_lines(done: &Completed, has_period: bool) -> Vec<String> {
         Some(result) => result.to_json(),
         None => format!("missing: {}", done.result_missing.as_deref().unwrap_or_default()),
     };
-    vec![
+    let mut lines = vec![
         field("success", &time_and_age(done.at)),
         field("  by", &summary::owner(&done.owner)),
         field("  token", &done.token.to_string()),
         field("  result", &format::printable(&result)),
         field("  kept", &kept),
-    ]
+    ];
+    if let Some(cursor) = &done.cursor {
+        lines.push(field(
+            "  cursor",
+            &format!("{} (for the next period)", format::printable(cursor)),
+        ));
+    }
+    lines
 }
 
 /// Formats the `history` table without the current holders, indented under a title.

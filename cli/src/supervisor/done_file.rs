@@ -17,8 +17,6 @@ use nix::unistd::{geteuid, getpid};
 use crate::clock::Timestamp;
 use crate::output::format;
 
-const FILE_NAME: &str = "done";
-
 /// The possible locations of the done file's directory.
 #[derive(Clone, Debug)]
 pub(crate) struct DoneDirectory {
@@ -101,7 +99,12 @@ pub(super) struct DoneFile {
 
 impl DoneFile {
     pub(super) fn path(&self) -> PathBuf {
-        self.directory.join(FILE_NAME)
+        self.directory.join("done")
+    }
+
+    /// Returns the path of the [cursor file](super::cursor_file), which shares the directory.
+    pub(super) fn cursor_path(&self) -> PathBuf {
+        self.directory.join("cursor")
     }
 }
 
@@ -111,15 +114,13 @@ impl Drop for DoneFile {
     }
 }
 
-/// Deletes `directory` and its done file. Ignores errors, since either may never have been created.
+/// Deletes `directory` and its contents. Ignores errors, since it may never have been created.
 fn remove(directory: &Path) {
     // Another user can create this path if we never did, or if our directory was cleaned up. A
-    // symlink there would trick us into deleting a file somewhere else.
+    // symlink there would trick us into deleting files somewhere else.
     let is_ours = fs::symlink_metadata(directory)
         .is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw());
     if is_ours {
-        let _ = fs::remove_file(directory.join(FILE_NAME));
+        let _ = fs::remove_dir_all(directory);
     }
-    // This doesn't follow symlinks, and only removes an empty directory.
-    let _ = fs::remove_dir(directory);
 }

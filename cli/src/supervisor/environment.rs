@@ -85,6 +85,13 @@ impl ChildEnvironment {
         self.set(nested::DONE_FILE, path.unwrap_or_default());
     }
 
+    /// Sets the path of the cursor file for `--once-per`, or removes the variable for any other
+    /// `--once`, because parallel items would overwrite each other's cursors. A plain `run` keeps
+    /// it.
+    pub(super) fn set_cursor_file(&mut self, path: Option<PathBuf>) {
+        self.set_or_remove("LEASELOCK_CURSOR_FILE", path);
+    }
+
     /// Adds our locks to those of outer runs, so that a nested `leaselock` can detect that it would
     /// deadlock on one of them.
     pub(super) fn set_held_locks(&mut self, tokens: &Tokens) {

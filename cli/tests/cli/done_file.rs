@@ -163,6 +163,23 @@ fn directory_falls_back_to_shared_memory() {
 
 #[test]
 #[ignore = "needs a PID namespace"]
+fn scheduled_job_starts_without_a_folder_only_if_it_has_no_cursor() {
+    for (cursor, code, printed) in [("", 0, "ran\n"), ("100", 78, "")] {
+        let sandbox = Sandbox::new();
+        let job = |script| ["run", "--once-per", "1s", "a", "--", "sh", "-c", script];
+        let load = format!("echo {cursor} > $LEASELOCK_CURSOR_FILE");
+        assert_code(&sandbox.output(&job(&load)), 0);
+        wait_until("the next period", || !sandbox.output(&job("false")).status.success());
+
+        let output = with_read_only(&sandbox, "/tmp /dev/shm", &job("echo ran"));
+
+        assert_code(&output, code);
+        assert_eq!(stdout(&output), printed);
+    }
+}
+
+#[test]
+#[ignore = "needs a PID namespace"]
 fn missing_folder_is_reported_once_in_a_call_that_could_use_it() {
     for (call, warnings) in [("run", 0), ("run --once", 1), ("each", 1), ("each --jobs 3", 1)] {
         let line = format!("-q {call} a -- true");

@@ -45,6 +45,7 @@ mod children;
 mod config;
 mod container;
 mod credentials;
+mod cursor;
 mod daemons;
 mod dead_if;
 mod deleted;

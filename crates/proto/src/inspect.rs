@@ -14,6 +14,7 @@ use std::time::{Duration, SystemTime};
 use serde::Serialize;
 
 use crate::protocol::admission::queue::Listing;
+use crate::protocol::cursor;
 use crate::protocol::expiry::{StoreTime, is_result_expired};
 use crate::record::{
     self, HolderEntry, MAX_HISTORY, Payload, Record, StoredResult, counts_for, is_zero, ms,
@@ -80,6 +81,12 @@ pub struct LockInfo {
     /// `state`, `done` and `attempts` all refer to this period, even if it's over.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub period: Option<PeriodInfo>,
+    /// For scheduled work, the cursor that the runs of that period receive, including a rerun after
+    /// `forget`.
+    ///
+    /// Later periods receive it too, unless a success [leaves another](Completed::cursor).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
     /// Up to 16 past holds, oldest first.
     ///
     /// These are the most recent holds, except that up to four are kept regardless of age,
@@ -262,6 +269,9 @@ pub struct Completed {
     /// different schedule started the period.
     #[serde(skip)]
     pub schedule: Option<String>,
+    /// The cursor that a scheduled run left for later periods, or `None` if it kept the old one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
     /// When the result was recorded, by the wall clock of the process that ran the work.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub at: SystemTime,
@@ -391,6 +401,7 @@ impl LockInfo {
             retry_in: None,
             ended_period: None,
             period: record.period.as_deref().map(PeriodInfo::from_entry),
+            cursor: cursor::received(record).map(str::to_owned),
             history: record
                 .history
                 .iter()
@@ -623,6 +634,7 @@ impl From<record::OnceResult> for Completed {
             result_missing,
             fingerprint: done.fingerprint,
             schedule: done.schedule,
+            cursor: done.cursor.map(String::from),
             at: done.at.into(),
             token: done.token,
             owner: done.owner.known,

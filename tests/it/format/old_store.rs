@@ -261,6 +261,21 @@ async fn job_continues_with_its_next_period() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn job_has_no_cursor_until_a_success_sets_one() {
+    let (world, store) = open().await;
+    let job = store.once_per("nightly", Schedule::parse("@daily", Some("UTC")).expect("is valid"));
+
+    for expected in [None, Some("100")] {
+        world.clock.pass(DAY).await;
+        let ran = job.run(async |guard| {
+            assert_eq!(guard.cursor(), expected);
+            guard.set_cursor("100")
+        });
+        assert!(matches!(ran.await, Ok(Outcome::Ran(()))));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn status_finds_the_jobs_by_their_markers() {
     let (_world, store) = open().await;
 

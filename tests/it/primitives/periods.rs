@@ -2,6 +2,7 @@
 //! clocks.
 
 mod blockers;
+mod cursor;
 mod hosts;
 mod month;
 mod moved;

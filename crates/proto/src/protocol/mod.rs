@@ -19,6 +19,7 @@
 //! | [`late_creation`] | How do tokens keep increasing if a record is created long after its first token was chosen? |
 //! | [`once`] | When may a run record its result? |
 //! | `period` | When does a scheduled job advance to a new period? |
+//! | [`cursor`] | Which cursor does a scheduled run receive, and when may its success move it? |
 //! | [`prune`] | Which records may be deleted? |
 //! | [`fencing`] | May a holder write a fenced object, and was its write applied? |
 //!
@@ -26,6 +27,7 @@
 //! that comments refer to.
 
 pub mod admission;
+pub mod cursor;
 pub mod expiry;
 pub mod fencing;
 pub mod late_creation;

@@ -15,6 +15,7 @@
 
 use std::time::Duration;
 
+use crate::protocol::cursor::{self, NewCursor};
 use crate::record::{EndReason, OnceResult, PendingBreak, Record, StoredResult};
 use crate::types::holder::HolderId;
 use crate::types::time::WallTime;
@@ -31,6 +32,8 @@ pub struct Completion {
     pub schedule: Option<String>,
     /// How long the result is valid. `None` means forever.
     pub retention: Option<Duration>,
+    /// The cursor that a scheduled run has set, if any.
+    pub cursor: Option<NewCursor>,
 }
 
 /// What happened to a run whose entry is no longer in the record.
@@ -61,10 +64,14 @@ pub fn finish(
     let runner = current.entry(id)?;
     debug_assert!(runner.is_run, "a plain hold is no success");
 
-    let Completion { result, fingerprint, schedule, retention } = completion.clone();
+    let Completion { result, fingerprint, schedule, retention, cursor } = completion.clone();
+    let mut done = OnceResult::new(runner, result, fingerprint, schedule, retention, now);
+    done.cursor = cursor.and_then(|cursor| cursor.to_store(current, runner));
+
     let mut record = current.clone();
-    record.done =
-        Some(Box::new(OnceResult::new(runner, result, fingerprint, schedule, retention, now)));
+    // An older client may be the one that replaces this period.
+    cursor::carry(&mut record);
+    record.done = Some(Box::new(done));
     // A key's record has at most one holder, so this moves only the runner.
     record.move_holders_to_history(|_| Some(EndReason::Finished), now);
     Some(record)
@@ -109,7 +116,7 @@ pub fn is_superseded(current: &Record, token: FencingToken) -> bool {
 }
 
 /// Lets the work run again by erasing its result or, if there is none, resetting its failed
-/// attempts. Also clears the period.
+/// attempts. Also clears the period, but keeps the cursor that its runs received.
 ///
 /// `request` gives the author and the reason. Its id must be new, because a retry after a timeout
 /// looks for that id in the history to see whether the first attempt was applied.
@@ -120,6 +127,7 @@ pub fn forget(current: &Record, request: PendingBreak, now: WallTime) -> Record 
     } else {
         record.reset_attempts(request, now);
     }
+    cursor::carry(&mut record);
     // This is the only way to recover if a wrong clock has moved the period into the future (hazard
     // H75).
     record.period = None;
@@ -139,7 +147,7 @@ mod tests {
 
     fn completion(retention: Option<Duration>) -> Completion {
         let result = StoredResult::Value(Payload::from_json_str("[42]").unwrap());
-        Completion { result, fingerprint: None, schedule: None, retention }
+        Completion { result, fingerprint: None, schedule: None, retention, cursor: None }
     }
 
     /// Calls `acquire` once `watched` has passed since the read. `store` is the store's time.

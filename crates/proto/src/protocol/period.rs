@@ -23,6 +23,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use crate::protocol::cursor;
 use crate::record::{Kind, MAX_TEXT, OnceResult, PastSuccess, PeriodEntry, Record, StoredResult};
 use crate::types::time::WallTime;
 
@@ -158,6 +159,7 @@ pub fn advance(
     }
 
     let mut record = current.clone();
+    cursor::carry(&mut record);
     let mut next = PeriodEntry {
         start: period.span.start,
         end: period.span.end,
@@ -187,6 +189,8 @@ pub fn advance(
     record.kind = Kind::Once;
     record.period = Some(Box::new(next));
     record.attempts = 0;
+    // An older client may be the one that erases the new period.
+    cursor::carry(&mut record);
     Some(record)
 }
 
@@ -234,7 +238,7 @@ mod tests {
 
     fn completion(json: &str) -> Completion {
         let result = StoredResult::Value(Payload::from_json_str(json).unwrap());
-        Completion { result, fingerprint: None, schedule: None, retention: None }
+        Completion { result, fingerprint: None, schedule: None, retention: None, cursor: None }
     }
 
     fn done(record: &Record, json: &str) -> Record {

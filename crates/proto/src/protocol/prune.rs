@@ -59,6 +59,9 @@ pub enum KeptReason {
     /// The record has either a result with no retention, which is guaranteed to be kept forever, or
     /// the period of a scheduled job. No option deletes it, but `Once::forget` erases both.
     ResultForever,
+    /// The record has the cursor of a scheduled job that was forgotten. No option deletes it,
+    /// because the job would start from scratch.
+    Cursor,
     /// The record has a payload. See `PruneOptions::payloads`.
     Payload,
     /// The last holder crashed, failed or was stopped, or the record has a count of failed
@@ -93,6 +96,7 @@ impl KeptReason {
             Self::Held => "held",
             Self::ResultRetained => "result_retained",
             Self::ResultForever => "result_forever",
+            Self::Cursor => "cursor",
             Self::Payload => "payload",
             Self::Crashed => "crashed",
             Self::Resized => "resized",
@@ -196,6 +200,9 @@ fn reason_to_keep(free: &Record, store: StoreTime, rules: &Rules) -> Option<Kept
     // (hazard H73). A job has one record for all its periods, so these don't accumulate.
     if free.period.is_some() {
         return Some(KeptReason::ResultForever);
+    }
+    if free.cursor.is_some() {
+        return Some(KeptReason::Cursor);
     }
     if let Some(done) = &free.done {
         if done.retention.is_none() {

@@ -73,6 +73,10 @@ pub struct Record {
     /// For scheduled work, the period that the run, the result and `attempts` belong to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub period: Option<Box<PeriodEntry>>,
+    /// For scheduled work, the cursor from earlier periods. An older client may have left it out of
+    /// date, so read it through `protocol::cursor`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) cursor: Option<Box<str>>,
     /// When the first waiter began to wait, if there is known to be one.
     ///
     /// This tells holders and new contenders that the queue is worth listing, and shows other
@@ -121,6 +125,7 @@ impl Record {
             done: None,
             attempts: 0,
             period: None,
+            cursor: None,
             wanted_since: None,
             unlisted_turns: 0,
             queue_from: None,
@@ -646,6 +651,10 @@ impl Record {
             })?,
             _ => None,
         };
+        let cursor = match kind {
+            Kind::Once => fields.optional("cursor", Fields::cursor)?,
+            _ => None,
+        };
 
         let payload = fields.optional("payload", Fields::payload)?;
         let wanted_since = fields.optional("wanted_since", Fields::time)?;
@@ -669,6 +678,7 @@ impl Record {
             done,
             attempts: attempts.unwrap_or(0),
             period: period.map(Box::new),
+            cursor,
             wanted_since,
             unlisted_turns: unlisted_turns.unwrap_or(0),
             queue_from,

@@ -21,7 +21,7 @@ use serde_json::value::RawValue;
 
 use crate::record::error::{RecordError, out_of_range, too_large, unexpected};
 use crate::record::json::UnknownFields;
-use crate::record::limits::{MAX_TEXT, MAX_TTL, MIN_TTL, TOKEN_RANGE};
+use crate::record::limits::{MAX_CURSOR, MAX_TEXT, MAX_TTL, MIN_TTL, TOKEN_RANGE};
 use crate::record::payload::Payload;
 use crate::types::holder::HolderId;
 use crate::types::time::WallTime;
@@ -223,6 +223,11 @@ impl Fields {
     /// Takes a free-form string, such as a reason.
     pub(super) fn free_text(&mut self, key: &str) -> Decoded<String> {
         self.text(key, MAX_TEXT)
+    }
+
+    /// Takes a scheduled job's cursor.
+    pub(super) fn cursor(&mut self, key: &str) -> Decoded<Box<str>> {
+        self.text(key, MAX_CURSOR).map(String::into_boxed_str)
     }
 
     /// Takes a short string, such as a keyword.

@@ -19,6 +19,8 @@ pub const MAX_PERMITS: u32 = 65_536;
 
 /// The maximum length of free-form text, such as a break's reason or author, in bytes.
 pub const MAX_TEXT: usize = 1024;
+/// The maximum length of a scheduled job's cursor, in bytes.
+pub const MAX_CURSOR: usize = 16 * 1024;
 /// The maximum size of a result of run-once work, in bytes of compact JSON.
 pub(super) const MAX_RESULT_BYTES: usize = 64 * 1024;
 

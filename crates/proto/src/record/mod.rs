@@ -43,10 +43,10 @@ pub use crate::record::history::{cut_to_fit, hold_times};
 pub use crate::record::holder::HolderEntry;
 pub use crate::record::json::{is_zero, ms, rfc3339_or_null};
 pub use crate::record::kind::{Kind, Mode};
+pub use crate::record::limits::{MAX_CURSOR, MAX_HOLDERS, MAX_PERMITS};
 pub use crate::record::limits::{
     MAX_HISTORY, MAX_RETENTION, MAX_TEXT, MAX_TTL, MIN_RETENTION, MIN_TTL,
 };
-pub use crate::record::limits::{MAX_HOLDERS, MAX_PERMITS};
 pub use crate::record::once_result::{OnceResult, StoredResult};
 pub use crate::record::padding::{find_padding, pad_at_end, pad_json};
 pub use crate::record::payload::Payload;

@@ -53,6 +53,9 @@ pub struct OnceResult {
     /// share a key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
+    /// The cursor that a scheduled run left for later periods, if it set one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<Box<str>>,
     /// When the result was recorded, by the runner's wall clock.
     pub at: WallTime,
     /// The `Last-Modified` time of an earlier version of the record that already contained this
@@ -89,6 +92,7 @@ impl OnceResult {
             result,
             fingerprint,
             schedule,
+            cursor: None,
             at,
             stamped_at: None,
             token: runner.token,
@@ -132,6 +136,7 @@ impl OnceResult {
             result,
             fingerprint: fields.optional("fingerprint", Fields::word)?,
             schedule: fields.optional("schedule", Fields::free_text)?,
+            cursor: fields.optional("cursor", Fields::cursor)?,
             at: fields.time("at")?,
             stamped_at: fields.optional("stamped_at", Fields::time)?,
             token: fields.token_up_to("token", counter)?,

@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 use crate::record::limits;
 use crate::types::error::{Error, ErrorKind, Result};
 
-/// A JSON value of up to 16 KiB stored with a lock, such as a leader's address or a cursor.
+/// A JSON value of up to 16 KiB stored with a lock, such as a leader's address.
 ///
 /// A holder sets the payload when it acquires or renews the lock, and any process can read it with
 /// `inspect`. It remains after the lock is released, until a later holder replaces it.

@@ -714,7 +714,8 @@ impl Environment for Process<'_> {
         if let Some(finishing) = self.finishing.filter(|it| it.number == number) {
             let result = StoredResult::Value(Payload::from_json_str("1").expect("is JSON"));
             let retention = self.judge.config.retention;
-            let completion = Completion { result, fingerprint: None, schedule: None, retention };
+            let completion =
+                Completion { result, fingerprint: None, schedule: None, retention, cursor: None };
             let finish = |found| once::finish(found, finishing.entry, &completion, now.wall);
             return Ok(snapshot.record().and_then(finish));
         }

@@ -1,0 +1,238 @@
+//! Tests `LEASELOCK_CURSOR_FILE`. The library's tests cover which cursor a run receives.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Command, Output, Stdio};
+
+use leaselock_test_support::emulators::Backend;
+use leaselock_test_support::proxy::Fault;
+use serde_json::{Value, json};
+
+use crate::schema::Schema;
+use crate::support::{
+    Running, Sandbox, assert_code, finish, leaselock, line_of, report, require, stderr, stdout,
+    under, wait_for, wait_until,
+};
+
+/// So long that no period ends during a test.
+const DECADE: &str = "3650d";
+
+/// Returns a call of the job `name`. In `script`, `$C` is the cursor file, and `$0` is leaselock.
+fn call(sandbox: &Sandbox, schedule: &str, name: &str, script: &str) -> Command {
+    let script = format!("C=$LEASELOCK_CURSOR_FILE; {script}");
+    let mut command = sandbox.leaselock(&["run", "--json", "--once-per", schedule]);
+    command.args(["--timezone", "UTC", name, "--", "sh", "-c", &script]);
+    command.arg(env!("CARGO_BIN_EXE_leaselock"));
+    command
+}
+
+/// Runs `script` in the next period of the job `a` that has no success.
+fn run(sandbox: &Sandbox, script: &str) -> Output {
+    wait_for("a period without a success", || {
+        let output = finish(&mut call(sandbox, "1s", "a", &format!("touch ran; {script}")));
+        fs::remove_file(sandbox.file("ran")).ok().map(|()| output)
+    })
+}
+
+/// Returns the cursor that the next period receives, without changing it.
+fn next_cursor(sandbox: &Sandbox) -> String {
+    stdout(&run(sandbox, "cat $C; exit 1"))
+}
+
+fn sandbox_at_100() -> Sandbox {
+    let sandbox = Sandbox::new();
+    assert_code(&run(&sandbox, "echo 100 > $C"), 0);
+    sandbox
+}
+
+on_every_store!(cursor_reaches_the_next_period_and_forget_undoes_it);
+
+fn cursor_reaches_the_next_period_and_forget_undoes_it(backend: Backend) {
+    let url = backend.fresh_url();
+    let mut sandbox = Sandbox::new();
+    sandbox.url = url.as_str().to_owned();
+    assert_code(&run(&sandbox, "test -f $C && test ! -s $C && echo 100 > $C"), 0);
+    assert_code(&run(&sandbox, "echo 150 > $C; exit 3"), 3);
+    assert_eq!(stdout(&run(&sandbox, "cat $C; echo 200 > $C")), "100");
+
+    let info = sandbox.show("a");
+    Schema::read().check("lock", &info);
+    assert_eq!([&info["cursor"], &info["done"]["cursor"]], ["100", "200"]);
+    let shown = stdout(&sandbox.output(&["show", "a"]));
+    let lines = shown.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let cursors: Vec<_> = lines.filter(|words| words.starts_with(&["cursor"])).collect();
+    assert_eq!([cursors[0][1], cursors[1][1]], ["100", "200"]);
+
+    assert_code(&sandbox.output(&["forget", "--force", "a"]), 0);
+    assert_eq!(stdout(&run(&sandbox, "cat $C; echo 210 > $C")), "100");
+    assert_eq!(next_cursor(&sandbox), "210");
+}
+
+mod outage {
+    use super::success_that_is_recorded_after_an_outage_stores_its_cursor;
+
+    on_every_emulator!(
+        #[ignore = "needs an emulator"]
+        success_that_is_recorded_after_an_outage_stores_its_cursor
+    );
+}
+
+fn success_that_is_recorded_after_an_outage_stores_its_cursor(backend: Backend) {
+    let url = backend.fresh_url();
+    let (proxy, proxied) = url.proxied();
+    let mut sandbox = Sandbox::new();
+    sandbox.url = proxied;
+    let script = "echo 100 > $C; echo > began; until [ -e go ]; do sleep 0.1; done";
+    let log = sandbox.file("log");
+    let running = Running::logging_to(&mut call(&sandbox, DECADE, "a", script), &log);
+    line_of(&sandbox.file("began"));
+
+    proxy.plan(|_| Fault::Status(503));
+    fs::write(sandbox.file("go"), "").unwrap();
+    wait_until("a retry", || fs::read_to_string(&log).unwrap().contains("not recorded yet"));
+    let mut operator = leaselock(url.as_str(), sandbox.files());
+    assert_code(&finish(operator.args(["break", "--force", "--now", "a"])), 0);
+    proxy.pass();
+
+    assert_code(&running.output(), 121);
+    assert_eq!(next_cursor(&sandbox), "100");
+}
+
+#[test]
+fn empty_or_deleted_file_keeps_the_cursor() {
+    let sandbox = sandbox_at_100();
+    for script in [": > $C", r"printf '\r\n\n' > $C", "rm $C", "true"] {
+        assert_code(&run(&sandbox, &format!("test $(cat $C) = 100 && {script}")), 0);
+    }
+    assert_eq!(next_cursor(&sandbox), "100");
+}
+
+#[test]
+fn file_is_decoded_and_loses_only_its_final_line_endings() {
+    for (bytes, expected) in [
+        (&b"\xef\xbb\xbf100\r\n"[..], "100"),
+        (b"\xff\xfe1\x00\xe9\x00\r\x00\n\x00", "1é"),
+        (b" a\nb \n\n", " a\nb "),
+        (&[&[b'x'; 16 * 1024][..], b"\r\n"].concat(), &"x".repeat(16 * 1024)),
+    ] {
+        let sandbox = Sandbox::new();
+        fs::write(sandbox.file("new"), bytes).unwrap();
+
+        assert_code(&run(&sandbox, "mv new $C"), 0);
+
+        assert_eq!(sandbox.show("a")["done"]["cursor"], expected);
+    }
+}
+
+#[test]
+fn untouched_file_keeps_a_cursor_that_decoding_would_change() {
+    let sandbox = sandbox_at_100();
+    let record = sandbox.record("a");
+    let mut stored: Value = serde_json::from_str(&record.text()).unwrap();
+    stored["done"]["cursor"] = json!("\u{feff}1\u{0}\n");
+    record.write(stored.to_string());
+
+    assert_code(&run(&sandbox, "true"), 0);
+
+    assert_eq!(next_cursor(&sandbox), "\u{feff}1\u{0}\n");
+}
+
+#[test]
+fn invalid_cursor_is_a_failure_and_exits_with_122() {
+    let sandbox = sandbox_at_100();
+    for script in [
+        "echo null > $C",
+        r"printf 'K\366ln' > $C",
+        "head -c 16385 /dev/zero | tr '\\0' x > $C",
+        "truncate -s 1G $C",
+        "rm $C; mkfifo $C",
+        "rm $C; mkdir -p $C/inner",
+        "ln -sf missing $C",
+    ] {
+        let output = run(&sandbox, &format!("echo ${{C%/*}}; {script}"));
+
+        assert_code(&output, 122);
+        assert!(stderr(&output).contains("LEASELOCK_CURSOR_FILE"), "{}", stderr(&output));
+        assert_eq!(report(&output)["outcome"], "unfinished");
+        assert_eq!(sandbox.state("a"), "failed");
+        assert!(!fs::exists(stdout(&output).trim()).unwrap(), "{script}");
+    }
+    assert_code(&run(&sandbox, "echo null > $C; exit 3"), 3);
+    assert_eq!(next_cursor(&sandbox), "100");
+}
+
+#[test]
+fn done_file_records_the_success_with_the_new_cursor_only_if_that_is_valid() {
+    for (cursor, code, expected) in [("200", 3, "200"), ("null", 122, "100")] {
+        let sandbox = sandbox_at_100();
+
+        let script = format!("echo {cursor} > $C; touch $LEASELOCK_DONE_FILE; exit 3");
+        assert_code(&run(&sandbox, &script), code);
+
+        assert_eq!(sandbox.state("a"), "done");
+        assert_eq!(next_cursor(&sandbox), expected);
+    }
+}
+
+#[test]
+fn nested_lock_keeps_the_file_and_other_nested_work_does_not() {
+    let sandbox = Sandbox::new();
+    let script = r#"set -e; say='echo ${LEASELOCK_CURSOR_FILE-unset}'
+        $0 run --once b -- sh -c "$say"
+        echo item | $0 each c -- sh -c "$say"
+        $0 run --once-per 3650d --timezone UTC d -- sh -c 'echo inner > $LEASELOCK_CURSOR_FILE'
+        test ! -s $C
+        $0 run e -- sh -c 'echo outer > $LEASELOCK_CURSOR_FILE'"#;
+
+    let output = finish(&mut call(&sandbox, DECADE, "a", script));
+
+    assert_code(&output, 0);
+    assert_eq!(stdout(&output), "unset\nunset\n");
+    let cursor_of = |name| sandbox.show(name)["done"]["cursor"].clone();
+    assert_eq!([cursor_of("a"), cursor_of("d")], ["outer", "inner"]);
+}
+
+#[test]
+fn hold_passes_the_cursor_on() {
+    let sandbox = sandbox_at_100();
+    assert_eq!(next_cursor(&sandbox), "100");
+    let mut hold = sandbox.leaselock(&["hold", "--once-per", "1s", "--timezone", "UTC", "a"]);
+    let mut hold = hold.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut events = BufReader::new(hold.stdout.take().unwrap()).lines();
+    assert!(events.next().unwrap().unwrap().contains(r#""held""#));
+
+    hold.stdin.as_ref().unwrap().write_all(b"finish null\n").unwrap();
+
+    assert!(events.any(|event| event.unwrap().contains(r#""finished""#)));
+    assert!(hold.wait().unwrap().success());
+    assert_eq!(next_cursor(&sandbox), "100");
+}
+
+/// Runs the published commands that copy a cursor, from the job `a` in `old` to `name` in `new`.
+fn copy_cursor(old: &Sandbox, new: &Sandbox, name: &str) -> Output {
+    require("jq");
+    let page = include_str!("../../../docs/reference/schedules.md");
+    let (_, rest) = page.split_once("cursor.rs -->\n```sh\n").unwrap();
+    let (script, _) = rest.split_once("```").unwrap();
+    let script = script.replace("OLD", &format!("--store {} a", old.url)).replace("NAME", name);
+    // `under` passes the program's path as `$0`.
+    let script = format!("leaselock() {{ \"$0\" \"$@\"; }}\n{}", script.replace("@daily", "1s"));
+    finish(&mut under(new, &["sh", "-c", &script], &[]))
+}
+
+#[test]
+fn documented_commands_carry_a_cursor_to_a_new_name_or_store() {
+    let old = sandbox_at_100();
+    assert_code(&copy_cursor(&old, &old, "renamed"), 0);
+    assert_eq!(old.show("renamed")["done"]["cursor"], "100");
+
+    // The latest period now has no success.
+    assert_eq!(next_cursor(&old), "100");
+    let new = Sandbox::new();
+    assert_code(&copy_cursor(&old, &new, "a"), 0);
+    assert_eq!(next_cursor(&new), "100");
+
+    let unseeded = Sandbox::new();
+    assert!(!copy_cursor(&Sandbox::new(), &unseeded, "a").status.success());
+    assert_eq!(unseeded.state("a"), "absent");
+}

@@ -1,0 +1,219 @@
+//! Rules for a scheduled job's *cursor*: text, such as a watermark, that a success leaves for the
+//! runs of later periods.
+//!
+//! **A run receives the latest cursor left by a success that hasn't been forgotten.** A success
+//! stores its cursor in its `done` field, so `forget` undoes both together. The record's own
+//! `cursor` field has the one from earlier periods, and is what remains after that.
+//!
+//! The cursor must never pass rows that the job's output lacks, or stop short of rows that it has
+//! (hazard H87). Work is expected to name its output after the cursor that it received, so that
+//! each run replaces the output of any earlier run with that cursor. A success may therefore move
+//! the cursor only if no run has followed it.
+
+use crate::record::{HolderEntry, MAX_CURSOR, Record};
+use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::token::FencingToken;
+
+/// What `jq`, SQL clients, Python, JavaScript and Go print for a missing value, such as the maximum
+/// of no rows. As a cursor, it would erase the watermark.
+const MISSING_VALUES: [&str; 6] = ["null", "NULL", "None", "undefined", "NaN", "<nil>"];
+
+/// A valid cursor that a run wants its success to store.
+#[derive(Clone, Debug, PartialEq)]
+pub struct NewCursor {
+    text: Box<str>,
+    run: FencingToken,
+}
+
+impl NewCursor {
+    /// Validates the `text` set by the run with the token `run`.
+    ///
+    /// # Errors
+    /// [`InvalidOptions`](ErrorKind::InvalidOptions) if `text` is empty, too long, or a word for a
+    /// missing value.
+    pub fn new(text: &str, run: FencingToken) -> Result<Self> {
+        let invalid = |message: String| Error::new(ErrorKind::InvalidOptions, message);
+        if text.len() > MAX_CURSOR {
+            let message = format!("the cursor has {} bytes, but the limit is 16 KiB", text.len());
+            return Err(invalid(message).with_hint("store only a position, such as the last id"));
+        }
+        if text.is_empty() || MISSING_VALUES.contains(&text) {
+            return Err(invalid(format!("the cursor is {text:?}, which means a missing value"))
+                .with_hint("if there was nothing new, set no cursor, and the old one stays"));
+        }
+        Ok(Self { text: text.into(), run })
+    }
+
+    /// Returns the cursor to store when the success replaces `runner`, an entry of `record`.
+    ///
+    /// A run that lost its entry records its success under a new one. Another run may have replaced
+    /// the output in between, so this returns `None` unless the history rules that out. The next
+    /// period then receives the old cursor, and writes that output again.
+    pub(super) fn to_store(&self, record: &Record, runner: &HolderEntry) -> Option<Box<str>> {
+        let is_latest_run = runner.token == self.run
+            || record.previous_run().is_some_and(|hold| hold.token == self.run);
+        is_latest_run.then(|| self.text.clone())
+    }
+}
+
+/// Returns the cursor that the runs of the record's period receive.
+///
+/// The last success comes first, because older clients advance the period without
+/// [carrying](carry) its cursor.
+pub fn received(record: &Record) -> Option<&str> {
+    let last_success = record.period.as_ref().and_then(|period| period.last_success.as_ref());
+    last_success.and_then(|last| last.done.cursor.as_deref()).or(record.cursor.as_deref())
+}
+
+/// Copies the [`received`] cursor to the record's own field, where it outlasts the period. Must be
+/// called before the period is replaced or erased.
+pub(super) fn carry(record: &mut Record) {
+    record.cursor = received(record).map(Box::from);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::protocol::lock::acquire;
+    use crate::protocol::once::{Completion, finish, forget};
+    use crate::protocol::period::{OwnPeriod, advance};
+    use crate::protocol::testing::{acquired, decide_after, id, intent, token, wall};
+    use crate::record::{EndReason, Kind, PendingBreak, StoredResult};
+    use crate::types::time::WallTime;
+
+    fn next_period(record: &Record) -> Record {
+        let start = record.period.as_ref().map_or(WallTime::from_micros(0), |period| period.end);
+        let span = start..start.plus(Duration::from_secs(1));
+        let period = OwnPeriod { span, start_offset: 0, end_offset: 0, schedule: "1s".to_owned() };
+        advance(record, &period, |_| 0).unwrap()
+    }
+
+    fn first_period() -> Record {
+        next_period(&Record::free(Kind::Once, 1, token(1)))
+    }
+
+    fn held(record: &Record, kind: Kind, number: u128) -> Record {
+        acquired(decide_after(Some(record), Duration::ZERO, |current, evidence| {
+            acquire(current, evidence, &intent(kind, number, 100))
+        }))
+    }
+
+    fn ended(mut record: Record, reason: EndReason) -> Record {
+        record.move_holders_to_history(|_| Some(reason.clone()), wall(1));
+        record
+    }
+
+    fn finished(running: &Record, cursor: Option<NewCursor>) -> Record {
+        let completion = Completion {
+            result: StoredResult::Missing("none".to_owned()),
+            fingerprint: None,
+            schedule: None,
+            retention: None,
+            cursor,
+        };
+        finish(running, running.holders[0].id, &completion, wall(1)).unwrap()
+    }
+
+    fn succeeded(record: &Record, text: Option<&str>) -> Record {
+        let running = held(record, Kind::Once, 1);
+        finished(&running, text.map(|text| NewCursor::new(text, running.token).unwrap()))
+    }
+
+    fn forgotten(record: &Record) -> Record {
+        forget(record, PendingBreak { id: id(9), by: None, reason: None }, wall(9))
+    }
+
+    /// Advances like a client that doesn't know the cursor's fields, and only preserves them.
+    fn next_period_by_older_client(record: &Record) -> Record {
+        let mut next = next_period(record);
+        next.cursor.clone_from(&record.cursor);
+        next
+    }
+
+    #[test]
+    fn cursor_is_text_of_up_to_16_kib_that_is_no_word_for_a_missing_value() {
+        let kind_of = |text: &str| NewCursor::new(text, token(1)).err().map(|error| error.kind());
+        let longest = "é".repeat(8 * 1024);
+
+        for text in ["0", " ", "nil", "nullable", "a\nb", &longest] {
+            assert_eq!(kind_of(text), None, "{text}");
+        }
+        for text in ["", "null", "NULL", "None", "undefined", "NaN", "<nil>", &(longest + "x")] {
+            assert_eq!(kind_of(text), Some(ErrorKind::InvalidOptions), "{text}");
+        }
+    }
+
+    #[test]
+    fn record_has_the_cursor_received_and_the_one_left() {
+        let record = next_period(&succeeded(&first_period(), Some("100")));
+        let record = succeeded(&record, Some("200"));
+
+        let body = record.encode().unwrap();
+
+        let stored: Value = serde_json::from_slice(&body).unwrap();
+        let fields = json!([stored["format"], stored["cursor"], stored["done"]["cursor"]]);
+        assert_eq!(fields, json!([1, "100", "200"]));
+        assert_eq!(Record::decode(&body).unwrap(), record);
+    }
+
+    #[test]
+    fn longest_cursors_fit_in_a_record_even_if_every_byte_is_escaped() {
+        let text = "\u{1}".repeat(MAX_CURSOR);
+        let record = next_period(&succeeded(&first_period(), Some(&text)));
+        let record = succeeded(&record, Some(&text));
+
+        assert_eq!(Record::decode(&record.encode().unwrap()).unwrap(), record);
+    }
+
+    #[test]
+    fn cursor_that_is_not_text_makes_the_record_unreadable_instead_of_restarting_the_job() {
+        let mut stored = serde_json::to_value(first_period()).unwrap();
+        stored["cursor"] = json!(100);
+
+        assert!(Record::decode(stored.to_string().as_bytes()).is_err());
+    }
+
+    #[test]
+    fn cursor_outlasts_a_period_that_an_older_client_began() {
+        let record = next_period_by_older_client(&succeeded(&first_period(), Some("100")));
+        assert_eq!((received(&record), record.cursor.as_deref()), (Some("100"), None));
+
+        assert_eq!(received(&forgotten(&record)), Some("100"));
+        let without_news = succeeded(&record, None);
+        assert_eq!(received(&next_period_by_older_client(&without_news)), Some("100"));
+        let mut finished_by_older_client = without_news;
+        finished_by_older_client.cursor = None;
+        assert_eq!(received(&next_period(&finished_by_older_client)), Some("100"));
+    }
+
+    #[test]
+    fn late_success_moves_the_cursor_only_if_no_run_has_followed_it() {
+        let running = held(&first_period(), Kind::Once, 1);
+        let cursor = NewCursor::new("100", running.token).unwrap();
+        let expired = ended(running, EndReason::Expired);
+        let left_after = |record: &Record| {
+            let record = finished(&held(record, Kind::Once, 3), Some(cursor.clone()));
+            record.done.unwrap().cursor
+        };
+        let followed_by = |kind, reason| ended(held(&expired, kind, 2), reason);
+
+        for record in [
+            expired.clone(),
+            followed_by(Kind::Lock, EndReason::Failed),
+            followed_by(Kind::Once, EndReason::Abandoned),
+            next_period(&forgotten(&expired)),
+        ] {
+            assert_eq!(left_after(&record).as_deref(), Some("100"));
+        }
+        for reason in [EndReason::Failed, EndReason::Expired, EndReason::Released] {
+            assert_eq!(left_after(&followed_by(Kind::Once, reason)), None);
+        }
+        let mut without_history = expired.clone();
+        without_history.history.clear();
+        assert_eq!(left_after(&without_history), None);
+    }
+}
