@@ -46,13 +46,16 @@ impl Attempt {
         let period = guard
             .period()
             .map(|period| json!({ "start": period.start_text(), "end": period.end_text() }));
-        let details = json!({
+        let mut details = json!({
             "name": guard.name(),
             "key": guard.key(),
             "attempt": run.attempt(),
             "period": period,
             "missed_periods": guard.missed_periods(),
         });
+        if guard.period().is_some() {
+            details["cursor"] = guard.cursor().into();
+        }
         Self { guard: Guard::new(Hold::Run(run)), details: details.to_string() }
     }
 }
@@ -134,6 +137,13 @@ impl Once {
         let request = options::forget(&options)?;
         Ok(Call::reporting(async move { once.forget(request).await }))
     }
+}
+
+/// Sets the cursor that a scheduled attempt's success will store.
+#[napi(catch_unwind)]
+pub fn set_cursor(guard: &Guard, text: String) -> napi::Result<()> {
+    let hold = guard.hold()?;
+    hold.guards().iter().try_for_each(|guard| guard.set_cursor(&text)).map_err(errors::from_library)
 }
 
 /// Records a successful attempt with its JSON `result`, and ends the lease.

@@ -86,6 +86,12 @@ exactly<Date | undefined>()(await coded.run(({ period }) => period.start));
 export const anyKey: Once = daily;
 // @ts-expect-error: work without a schedule has no period.
 await once.run(({ period }) => period.start.toJSON());
+await daily.run(({ cursor, setCursor }) => {
+  exactly<string | null>()(cursor);
+  setCursor(cursor ?? "0");
+});
+// @ts-expect-error: work without a schedule has no cursor.
+await once.run(({ cursor }) => cursor);
 exactly<number | undefined>()((await daily.forget({ force: true })).token);
 // @ts-expect-error: a success lasts for its period.
 store.oncePer("a", "@daily", { retentionMs: 5 });

@@ -88,6 +88,8 @@ export interface LockInfo {
   attempts?: number;
   /** For scheduled work, the latest period in which it was called. The state and result refer to that period. */
   period?: PeriodInfo;
+  /** For scheduled work, the cursor that the runs of that period receive, including a rerun after `forget`. */
+  cursor?: string;
   /** Up to 16 past holds, oldest first, including the last failure and the last success. */
   history: PastHolder[];
   /** When the record was last written, by the store's clock. */
@@ -118,6 +120,8 @@ export interface Completed {
   resultMissing?: string;
   /** The SHA-256 digest of the `fingerprint` option, in hexadecimal. */
   fingerprint?: string;
+  /** The cursor that a scheduled run left for later periods, unless it kept the old one. */
+  cursor?: string;
   /** When the work succeeded, by the clock of the process that ran it. */
   at: Date;
   /** The successful attempt's fencing token. */

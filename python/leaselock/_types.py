@@ -79,6 +79,7 @@ class Completed(TypedDict):
     result: Any
     result_missing: NotRequired[str]
     fingerprint: NotRequired[str]
+    cursor: NotRequired[str]
     at: str
     token: int
     retention_ms: int | None
@@ -108,6 +109,7 @@ class LockInfo(TypedDict):
     done: NotRequired[Completed]
     attempts: NotRequired[int]
     period: NotRequired[PeriodInfo]
+    cursor: NotRequired[str]
     history: list[PastHolder]
     last_modified: str | None
     problem: str | None

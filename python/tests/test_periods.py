@@ -134,6 +134,47 @@ def test_later_period_runs_again_and_is_told_of_the_missed_ones():
         assert job.inspect()["period"]["missed"] == 2
 
 
+def test_cursor_reaches_the_next_period_and_forget_undoes_it():
+    received = []
+
+    def load(guard):
+        guard.set_cursor(f"{guard.cursor or ''}é")
+        received.append(guard.cursor)
+        return object()  # The cursor is stored even though this isn't.
+
+    async def load_async(guard):
+        load(guard)
+
+    with FakeStore() as fake:
+        job = fake.store.once_per("job", DECADE, timezone="UTC")
+        job(load)()
+        fake.advance(timedelta(days=3650))
+        asyncio.run(job(load_async)())
+
+        info = job.inspect()
+        assert (info["cursor"], info["done"]["cursor"]) == ("é", "éé")
+        assert job.forget(force=True)["next_cursor"] == "é"
+        job(load)()
+    assert received == [None, "é", "é"]
+
+
+def test_invalid_or_late_cursor_is_refused(store):
+    job = store.once_per("job", DECADE, timezone="UTC")
+    with job.start() as run:
+        run.set_cursor("100")
+        for text in ["", str(None), "x" * (16 * 1024 + 1)]:
+            with pytest.raises(leaselock.InvalidOptions):
+                run.set_cursor(text)
+        for value in [None, 200, b"200"]:
+            with pytest.raises(TypeError):
+                run.set_cursor(value)
+        run.finish(None)
+
+    with pytest.raises(leaselock.Lost):
+        run.set_cursor("200")
+    assert job.inspect()["done"]["cursor"] == "100"
+
+
 def test_wait_ends_with_the_period_and_names_the_holder():
     with FakeStore(skip_waits=False) as fake:
         with fake.other_process.once_per("job", "1s", owner="the hung run").start() as hung:

@@ -18,7 +18,7 @@ use pyo3::types::PyString;
 
 use crate::calls::call::{Call, Output};
 use crate::calls::queue::lock;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::forks::ForkLocal;
 use crate::handles::any_guard;
 use crate::handles::fence::{Destination, FenceHandle};
@@ -44,6 +44,8 @@ pub(crate) struct RunHandle {
     period: Option<(String, String)>,
     #[pyo3(get)]
     missed_periods: u32,
+    #[pyo3(get)]
+    cursor: Option<String>,
     /// The previous holder, as JSON.
     #[pyo3(get)]
     previous: String,
@@ -70,6 +72,7 @@ impl RunHandle {
         let previous = to_json(guard.previous());
         let period = guard.period().map(|period| (period.start_text(), period.end_text()));
         let missed_periods = guard.missed_periods();
+        let cursor = guard.cursor().map(str::to_owned);
 
         let shared = Arc::new(State {
             run: Mutex::new(Some(run)),
@@ -79,8 +82,18 @@ impl RunHandle {
             store,
         });
         let state = ForkLocal::new("the run", Arc::clone(&shared));
-        let handle =
-            Self { state, lease, name, key, token, attempt, period, missed_periods, previous };
+        let handle = Self {
+            state,
+            lease,
+            name,
+            key,
+            token,
+            attempt,
+            period,
+            missed_periods,
+            cursor,
+            previous,
+        };
         Output::new(handle).undone_by(move || shared.discard())
     }
 
@@ -110,6 +123,13 @@ impl RunHandle {
     fn fence(&self, destination: Destination<'_>) -> Outcome<FenceHandle> {
         let fence_for = |objects: &_| self.read(|run| run.guard().fence(objects));
         destination.fence(|objects| fence_for(objects).ok_or_else(|| self.lease.not_held()))
+    }
+
+    fn set_cursor(&self, text: &str) -> Option<Failure> {
+        match self.read(|run| run.guard().set_cursor(text)) {
+            Some(set) => set.err().map(Failure::from),
+            None => Some(self.lease.not_held()),
+        }
     }
 
     fn mark(&self, has_failed: bool, reason: &Bound<'_, PyString>) {

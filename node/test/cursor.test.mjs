@@ -1,0 +1,45 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { LostError, open } from "leaselock";
+import { fakeStore, withCode } from "./support.mjs";
+
+const DAY = 86_400_000;
+
+test("a cursor reaches the next period, and forget undoes it", async (t) => {
+  const fake = fakeStore(t);
+  const job = fake.store.oncePer("job", "3650d", { timezone: "UTC" });
+  const received = [];
+  const load = ({ cursor, setCursor }) => {
+    setCursor(`${cursor ?? "2027-01-08T00:00:00Z"}é`);
+    received.push(cursor);
+    // The cursor is stored even though this isn't.
+    return new Map();
+  };
+
+  await job.run(load);
+  await fake.advance(3650 * DAY);
+  await job.run(load);
+
+  const first = "2027-01-08T00:00:00Zé";
+  const { cursor, done } = await job.inspect();
+  assert.deepEqual([cursor, done.cursor], [first, `${first}é`]);
+  assert.equal((await job.forget({ force: true })).nextCursor, first);
+  await job.run(load);
+  assert.deepEqual(received, [null, first, first]);
+});
+
+test("an invalid or late cursor is refused", async () => {
+  const job = open("memory:///").oncePer("job", "3650d", { timezone: "UTC" });
+  let ended;
+
+  await job.run((run) => {
+    ended = run;
+    run.setCursor("100");
+    for (const text of ["", `${undefined}`, "x".repeat(16 * 1024 + 1), "\ud83d", 200, null, undefined]) {
+      assert.throws(() => run.setCursor(text), withCode("InvalidOptions"));
+    }
+  });
+
+  assert.throws(() => ended.setCursor("200"), LostError);
+  assert.equal((await job.inspect()).done.cursor, "100");
+});
