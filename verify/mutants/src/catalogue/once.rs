@@ -181,4 +181,46 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace("src/lease/guard.rs", "stored_start.micros().div_euclid(1_000_000)", "0")],
     },
+    Mutant {
+        name: "cursor-stays-behind",
+        mistake: "the next period doesn't receive the cursor that a success has left",
+        caught_by: Simulation,
+        edits: &[replace(
+            "crates/proto/src/protocol/cursor.rs",
+            "last_success.and_then(|last| «last.done.cursor.as_deref()»)",
+            "None",
+        )],
+    },
+    Mutant {
+        name: "late-success-moves-cursor",
+        mistake: "a late success stores its cursor although another run has replaced its output",
+        caught_by: Rust(
+            "it",
+            "primitives::periods::cursor::\
+             late_success_keeps_the_old_cursor_if_another_run_has_followed_it",
+        ),
+        edits: &[replace("crates/proto/src/protocol/cursor.rs", "hold.token == self.run", "true")],
+    },
+    Mutant {
+        name: "forgotten-cursor-stays",
+        mistake: "a rerun receives the cursor that its forgotten success had left",
+        caught_by: Rust(
+            "it",
+            "primitives::periods::cursor::forget_undoes_a_cursor_until_the_next_period_has_begun",
+        ),
+        edits: &[insert(
+            "crates/proto/src/protocol/once.rs",
+            "record.period = None;",
+            "if let Some(done) = &current.done { record.cursor = done.cursor.clone(); }",
+        )],
+    },
+    Mutant {
+        name: "cursor-pruned",
+        mistake: "pruning deletes the cursor of a forgotten job",
+        caught_by: Rust(
+            "it",
+            "primitives::periods::cursor::pruning_keeps_a_forgotten_job_only_if_it_has_a_cursor",
+        ),
+        edits: &[replace("crates/proto/src/protocol/prune.rs", "free.cursor.is_some()", "false")],
+    },
 ];
