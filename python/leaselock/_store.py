@@ -283,10 +283,12 @@ class Store(BaseStore):
         Args:
         - `max_attempts`: give up on an item after this many attempts across all
           workers, including crashes. Later calls skip the item too, unless they
-          have a higher limit or you `forget` its key. A worker whose attempts
-          are failing leaves an item's last attempt to the other workers.
+          have a higher limit or you `forget` its key. A call whose attempts
+          are failing leaves an item's last attempt to other calls. While one of
+          them is running an item, that attempt can wait for 10 minutes or more.
           Without a limit, a failed item is tried by every call that has had a
-          success, and is then left for a later call.
+          success, and twice by one with a `concurrency` above 1. It's then left
+          for a later call.
         - `max_failures`: stop starting items after this many unsuccessful
           attempts in one call. The call then raises `ItemsFailed`.
 
