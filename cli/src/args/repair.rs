@@ -41,18 +41,26 @@ pub(crate) struct BreakArgs {
 }
 
 #[derive(Args, Debug)]
-#[command(group = ArgGroup::new("sure").args(["expect_token", "force"]))]
+#[command(group = ArgGroup::new("sure").args(["expect_token", "force", "max_keys"]))]
 pub(crate) struct ForgetArgs {
-    /// A `run --once` or `hold --once` key, or PREFIX/ITEM for `each`
-    #[arg(value_name = "KEY")]
-    pub(crate) key: String,
+    /// A key, a batch, a batch's PREFIX/ITEM, or a folder ending in /
+    ///
+    /// If a key and a batch share a name, write NAME/ for the batch.
+    #[arg(value_name = "NAME", required = true)]
+    pub(crate) names: Vec<String>,
+    /// Print the keys, one per line, and change nothing
+    #[arg(long, conflicts_with = "expect_token")]
+    pub(crate) dry_run: bool,
+    /// Do not ask, but refuse if there are more than N keys
+    #[arg(long, value_name = "N")]
+    pub(crate) max_keys: Option<usize>,
     /// Erase only the run with this token, from `show`
     ///
     /// If a later run has succeeded in the meantime, nothing is erased. For a failed key, pass the
     /// token of its last failure.
     #[arg(long, value_name = "T", value_parser = token)]
     pub(crate) expect_token: Option<FencingToken>,
-    /// Erase whatever is recorded, without asking
+    /// Do not ask (refused for a batch or a folder)
     #[arg(long)]
     pub(crate) force: bool,
     /// Record why in the history

@@ -10,7 +10,7 @@ use leaselock::{ErrorKind, Store, escape};
 
 use crate::clock;
 use crate::commands::failures;
-use crate::output::exit::CliError;
+use crate::output::exit::{self, CliError};
 use crate::output::layout::field;
 use crate::output::{format, summary, times};
 
@@ -71,6 +71,13 @@ pub(super) async fn is_batch(store: &Store, prefix: &str) -> bool {
     matches!(plan_of(store, prefix).await, Ok(Some(_)))
 }
 
+/// Whether [`resolve`] failed with `error` only because `name` ends in a slash, as a folder's does.
+pub(super) async fn is_folder(store: &Store, name: &str, error: &CliError) -> bool {
+    let Some(prefix) = name.strip_suffix('/') else { return false };
+    let is_invalid = |error: leaselock::Error| error.kind() == ErrorKind::InvalidName;
+    error.code == exit::USAGE && !store.lock(prefix).try_inspect().await.is_err_and(is_invalid)
+}
+
 /// Returns `key` for display. If the key belongs to a batch, its item is unescaped.
 pub(super) async fn shown_name(store: &Store, key: &str) -> String {
     match escaped_item(key) {
@@ -129,7 +136,7 @@ pub(super) fn lines(batch: &BatchInfo) -> Vec<String> {
 
 /// Formats the counts, such as `1699 succeeded, 0 running, 2 failed, 2 interrupted`. There's no
 /// total, because the records don't say whether an item came from the batch's first list.
-fn counts(batch: &BatchInfo) -> String {
+pub(super) fn counts(batch: &BatchInfo) -> String {
     let BatchInfo { succeeded, running, failures, interrupted, .. } = batch;
     let mut text =
         format!("{succeeded} succeeded, {} running, {} failed", running.len(), failures.len());

@@ -9,18 +9,22 @@ use crate::output::spinner::{DELAY, Spinner, TICK};
 
 /// A progress line, drawn only on a terminal and erased on drop.
 pub(crate) struct ReadProgress<'a> {
-    store: &'a Store,
-    /// What the command calls the records, such as "locks".
-    noun: &'static str,
+    text: Box<dyn Fn() -> String + 'a>,
     quiet: bool,
     spinner: Spinner,
     next_frame: Timestamp,
 }
 
 impl<'a> ReadProgress<'a> {
+    /// `noun` is what the command calls the records, such as "locks".
     pub(crate) fn new(store: &'a Store, noun: &'static str, quiet: bool) -> Self {
+        Self::with_text(move || format!("{} {noun} read", store.records_inspected()), quiet)
+    }
+
+    /// Shows `text` instead of the count.
+    pub(crate) fn with_text(text: impl Fn() -> String + 'a, quiet: bool) -> Self {
         let next_frame = Timestamp::now().plus(DELAY);
-        Self { store, noun, quiet, spinner: Spinner::default(), next_frame }
+        Self { text: Box::new(text), quiet, spinner: Spinner::default(), next_frame }
     }
 
     /// Shows progress until `reading` completes, then erases the line.
@@ -34,8 +38,7 @@ impl<'a> ReadProgress<'a> {
         loop {
             // `next_frame` limits the frame rate, so that fast steps don't redraw for every record.
             if !self.quiet && self.next_frame.reached(Timestamp::now()) {
-                let count = self.store.records_inspected();
-                self.spinner.draw(&format!("{count} {} read", self.noun));
+                self.spinner.draw(&(self.text)());
                 self.next_frame = Timestamp::now().plus(TICK);
             }
             // The timeout only keeps the spinner moving. It doesn't cancel the step's in-flight

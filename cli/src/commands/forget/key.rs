@@ -1,5 +1,4 @@
-//! `leaselock forget`: erases a `--once` key's success or failed attempts, so that the work can run
-//! again.
+//! Forgets one key.
 //!
 //! Without `--force`, we only erase the success that has a specific fencing token: either the one
 //! given with `--expect-token`, or the one that the user saw and confirmed. If the work has run
@@ -8,56 +7,32 @@
 //!
 //! Output stored by `--keep-stderr` is erased too, because it may contain a secret.
 
-use leaselock::each::Part;
-use leaselock::inspect::{EndReason, Kind, LockInfo, LockState};
-use leaselock::once::{Forget, Once};
+use leaselock::inspect::{EndReason, LockInfo, LockState};
+use leaselock::once::Forget;
 use leaselock::{ErrorKind, FencingToken, Store};
 
 use crate::args::{ForgetArgs, GlobalArgs};
-use crate::commands::batches::{self, Named};
 use crate::commands::show;
-use crate::config::open;
 use crate::output::exit::{self, CliError};
 use crate::output::{format, question, stdout, summary, user};
 
+/// The hint for a name that has nothing to forget, and so may be a typo.
+pub(super) const NAME_HINT: &str =
+    "`leaselock ls --once` lists the keys; a folder's name ends in /";
+
 /// Erases the success and prints its owner. Asks for confirmation first, unless `--expect-token` or
 /// `--force` was given.
-pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8, CliError> {
-    // The library would reject this too, but only after we had prompted the user.
-    if let Some((prefix, Part::Batch)) = Part::of(&args.key) {
-        return Err(refuse_batch(prefix));
-    }
-
-    let store = open::open(global).await?;
-    let info = match batches::resolve(&store, &args.key).await? {
-        Named::Record(info) => info,
-        Named::Batch(prefix) => return Err(refuse_batch(&prefix)),
-    };
-
-    match forget_key(global, args, &store, store.once(&info.name)).await {
-        // A plain lock has no success to forget, so the user probably meant the batch with the same
-        // name.
-        Err(error)
-            if info.kind != Some(Kind::Once)
-                && matches!(error.code, exit::REFUSED | exit::USAGE)
-                && batches::is_batch(&store, &info.name).await =>
-        {
-            Err(refuse_batch(&info.name))
-        }
-        outcome => outcome,
-    }
-}
-
-async fn forget_key(
+pub(super) async fn forget(
     global: &GlobalArgs,
     args: &ForgetArgs,
     store: &Store,
-    once: Once,
+    info: &LockInfo,
 ) -> Result<u8, CliError> {
+    let once = store.once(&info.name);
     let request = match args.expect_token {
         Some(token) => Forget::expecting(token),
         None if args.force => Forget::force(),
-        None => match confirm(&once).await? {
+        None => match confirm(info)? {
             Some(token) => Forget::expecting(token),
             // The user declined.
             None => return Ok(exit::REFUSED),
@@ -83,10 +58,7 @@ async fn forget_key(
         }
         Err(error) => return Err(error.into()),
     };
-    if let Err(error) = store.output(once.key()).erase().await {
-        let cause = format::printable(&CliError::from(error).message);
-        format::print_status(&format!("{}: kept output may remain: {cause}", once.key()));
-    }
+    erase_output(store, once.key()).await;
     if !global.quiet {
         let what = match (&erased.done, erased.attempts) {
             (Some(done), _) => {
@@ -100,23 +72,61 @@ async fn forget_key(
             (None, 1) => "1 failed attempt is".to_owned(),
             (None, several) => format!("{several} failed attempts are"),
         };
-        let key = format::printable(&args.key);
+        let key = format::printable(&args.names[0]);
         stdout::print(&format!("{key}: {what} forgotten; it may be run again"))?;
+        if let Some(line) = next_run(info, erased.next_cursor.as_deref()) {
+            stdout::print(&line)?;
+        }
     }
     Ok(0)
 }
 
-fn refuse_batch(prefix: &str) -> CliError {
-    let message =
-        format!("{prefix} is a batch, and neither it nor its own records can be forgotten");
-    CliError::new(exit::REFUSED, message).hint(format!(
-        "to run all its items again, choose a new prefix; to forget one, name it as {}",
-        leaselock::text::operand(&format!("{prefix}/ITEM"))
-    ))
+/// Returns the token that identifies what there is to forget, if anything.
+pub(super) fn token_to_expect(info: &LockInfo) -> Option<FencingToken> {
+    match &info.done {
+        // Check for a run rather than the `held` state, because a plain holder doesn't prevent
+        // forgetting.
+        _ if info.run().is_some() => None,
+        Some(done) => Some(done.token),
+        None if info.attempts > 0 => info.last_failure().map(|hold| hold.token).or(info.token),
+        None => info.period.as_ref().and(info.token),
+    }
+}
+
+/// Describes what a scheduled job's next run receives once the job is forgotten. `info` is its
+/// record from before that, and `cursor` the one that remains. Returns `None` for any other key.
+pub(super) fn next_run(info: &LockInfo, cursor: Option<&str>) -> Option<String> {
+    if info.period.is_none() && cursor.is_none() {
+        return None;
+    }
+    let is_erased = |token| {
+        info.done.as_ref().is_some_and(|done| done.token == token)
+            || info.history.iter().any(|it| it.ended == EndReason::Forgotten && it.token == token)
+    };
+    let has_earlier_success =
+        info.history.iter().any(|it| it.ended == EndReason::Finished && !is_erased(it.token));
+    let text = match cursor {
+        Some(cursor) => format!(
+            "the cursor {cursor:?} from an earlier period, whose success stands; to load earlier \
+             rows again, rewind the cursor"
+        ),
+        None if has_earlier_success => "no cursor; an earlier period's success stands".to_owned(),
+        None => "no cursor".to_owned(),
+    };
+    Some(format::printable(&format!("{}: the next run receives {text}", info.name)))
+}
+
+/// Erases the kept output of `key`. A failure only causes a warning, because the key is already
+/// forgotten.
+pub(super) async fn erase_output(store: &Store, key: &str) {
+    if let Err(error) = store.output(key).erase().await {
+        let cause = format::printable(&CliError::from(error).message);
+        format::print_status(&format!("{key}: kept output may remain: {cause}"));
+    }
 }
 
 /// Adds the user's identity and reason to the request.
-fn with_user_and_reason(request: Forget, args: &ForgetArgs) -> Forget {
+pub(super) fn with_user_and_reason(request: Forget, args: &ForgetArgs) -> Forget {
     let request = request.by(user::user_at_host());
     match &args.reason {
         Some(reason) => request.reason(reason),
@@ -129,32 +139,9 @@ fn with_user_and_reason(request: Forget, args: &ForgetArgs) -> Forget {
 ///
 /// Fails without a terminal, because the prompt would hang a script or consume its input. Also
 /// fails if the key has no success, failure or period, since there is then no token to confirm.
-async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
-    question::require_terminal()?;
-    let info = once.inspect().await?;
-    // Check for a run rather than the `held` state, because a plain holder doesn't prevent
-    // forgetting.
-    let is_running = info.run().is_some();
-    if !is_running
-        && info.attempts > 0
-        && let Some(failure) = info.last_failure()
-    {
-        let question = "The next caller will begin with attempt 1.\nForget the failed attempts?";
-        let mut lines = show::lines(&info);
-        if failure.ended == EndReason::Expired {
-            lines.push(
-                "The last run died or was cut off; the history shows it as expired.".to_owned(),
-            );
-        }
-        let is_confirmed = question::ask(&lines, question)?;
-        return Ok(is_confirmed.then_some(failure.token));
-    }
-    if !is_running && info.done.is_none() && info.period.is_some() {
-        let question = "The next caller will restart the current period.\nForget this period?";
-        let is_confirmed = question::ask(&show::lines(&info), question)?;
-        return Ok(if is_confirmed { info.token } else { None });
-    }
-    let Some(done) = &info.done else {
+fn confirm(info: &LockInfo) -> Result<Option<FencingToken>, CliError> {
+    question::require_terminal(question::TOKEN_HINT)?;
+    let Some(token) = token_to_expect(info) else {
         // An unreadable record may well contain a success, and needs an operator's attention. Use a
         // different exit code, so that scripts don't mistake it for "nothing to forget".
         let code = match info.state {
@@ -171,12 +158,23 @@ async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
             _ => format!("it is {}", info.state),
         };
         let message = format!("{} has no success to forget: {why}", info.name);
-        return Err(CliError::new(code, message).hint(hint_without_success(&info)));
+        return Err(CliError::new(code, message).hint(hint_without_success(info)));
     };
 
-    let question = "The next caller will do the work again.\nForget this success?";
-    let is_confirmed = question::ask(&show::lines(&info), question)?;
-    Ok(is_confirmed.then_some(done.token))
+    let mut lines = show::lines(info);
+    let question = if info.done.is_some() {
+        "The next caller will do the work again.\nForget this success?"
+    } else if info.attempts > 0 {
+        if info.last_failure().is_some_and(|failure| failure.ended == EndReason::Expired) {
+            lines.push(
+                "The last run died or was cut off; the history shows it as expired.".to_owned(),
+            );
+        }
+        "The next caller will begin with attempt 1.\nForget the failed attempts?"
+    } else {
+        "The next caller will restart the current period.\nForget this period?"
+    };
+    Ok(question::ask(&lines, question)?.then_some(token))
 }
 
 /// Suggests what the operator can do about a key that has no success to forget.
@@ -194,7 +192,6 @@ fn hint_without_success(info: &LockInfo) -> &'static str {
         LockState::Expired if info.run().is_some() => {
             "nothing was changed; the next call takes over, or `leaselock break KEY` removes that run"
         }
-        // There's nothing to forget under this name, so it may be a typo.
-        _ => "`leaselock ls --once` lists the keys",
+        _ => NAME_HINT,
     }
 }

@@ -1,0 +1,39 @@
+//! `leaselock forget`: erases the successes or failed attempts of `--once` keys, so that their work
+//! can run again.
+
+mod key;
+mod name;
+mod several;
+
+use futures::{StreamExt, TryStreamExt, stream};
+
+use self::name::Name;
+use crate::args::{ForgetArgs, GlobalArgs};
+use crate::config::open;
+use crate::output::exit::CliError;
+
+pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8, CliError> {
+    #[cfg(unix)]
+    allow_most_requests();
+    let store = open::open(global).await?;
+
+    let names = stream::iter(&args.names).map(|name| Name::resolve(&store, name, args.force));
+    let names: Vec<_> = names.buffered(several::CONCURRENCY).try_collect().await?;
+    match names.as_slice() {
+        [Name::Key(info)] if !args.dry_run && args.max_keys.is_none() => {
+            key::forget(global, args, &store, info).await
+        }
+        _ => several::forget(global, args, &store, &names).await,
+    }
+}
+
+/// Raises the limit on file descriptors, from which the library derives its limit on requests in
+/// flight. Under the usual soft limit of 1,024, a large batch would take twice as long.
+#[cfg(unix)]
+fn allow_most_requests() {
+    use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
+    if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
+        let _ = setrlimit(Resource::RLIMIT_NOFILE, soft.max(2048).min(hard), hard);
+    }
+}
