@@ -53,7 +53,7 @@ pub(crate) struct LsArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct ShowArgs {
-    /// The name of the lock or key
+    /// The name of the lock, key, batch or folder
     #[arg(value_name = "LOCK")]
     pub(crate) lock: String,
     /// Print one JSON object

@@ -252,6 +252,8 @@ pub(crate) enum Command {
     ///
     /// For an `each` prefix, it counts the items that succeeded and lists those that are running or
     /// have failed. This takes one read per key directly under the prefix.
+    ///
+    /// For a folder, it lists up to 100 batches and keys below it, with their last errors.
     #[command(after_help = help::short!("show"), after_long_help = help::long!("show"))]
     Show(ShowArgs),
     /// List the past holders of a lock, and how each hold ended
@@ -279,15 +281,14 @@ pub(crate) enum Command {
     /// In a terminal, `break` asks for confirmation. In a script, pass --expect-token or --force.
     #[command(after_help = help::short!("break"), after_long_help = help::long!("break"))]
     Break(BreakArgs),
-    /// Erase a --once key's success or failures so that it runs again
+    /// Erase --once keys' successes or failures so that they run again
     ///
     /// The history then shows `forgotten` for a success, or `reset` for failed attempts. For a
     /// --once-per job, the period is erased too, so the next run does not warn about missed
     /// periods. Work that is still running is not affected; use `break` to stop it.
     ///
-    /// To forget one item of `each`, pass PREFIX/ITEM. To rerun a whole batch, choose a new prefix.
-    ///
-    /// In a terminal, `forget` asks for confirmation. In a script, pass --expect-token or --force.
+    /// In a terminal, `forget` asks for confirmation. In a script, pass --expect-token or --force,
+    /// or --max-keys for a batch or a folder.
     #[command(after_help = help::short!("forget"), after_long_help = help::long!("forget"))]
     Forget(ForgetArgs),
     /// Change the limit of a semaphore while it is in use

@@ -59,6 +59,7 @@ mod elect;
 mod events;
 mod exclusion;
 mod exit_codes;
+mod forget;
 mod given_up;
 mod hints;
 mod history;

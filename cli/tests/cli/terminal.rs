@@ -223,7 +223,7 @@ fn ignored_control_c_does_not_prevent_a_success() {
 }
 
 /// Reads from the terminal until `end` appears, and returns everything read.
-fn shown(terminal: &mut File, end: &str) -> String {
+pub(crate) fn shown(terminal: &mut File, end: &str) -> String {
     let mut text = Vec::new();
     while !String::from_utf8_lossy(&text).contains(end) {
         let mut more = [0; 256];

@@ -1,23 +1,24 @@
-//! `leaselock show`: prints everything in the record and queue of one lock or key, or counts the
-//! items of a batch.
+//! `leaselock show`: prints everything in the record and queue of one lock or key, counts the
+//! items of a batch, or lists the steps in a [`folder`].
 //!
 //! `break` and `forget` show the same [`lines`] before asking for confirmation. Any client of the
 //! store can write the strings in a record, so they all go through [`format::printable`].
 
+mod folder;
+mod read;
+
 use std::time::SystemTime;
 
-use leaselock::Store;
-use leaselock::each::BatchInfo;
 use leaselock::inspect::{
     Completed, HolderInfo, Kind, LockInfo, LockState, PastHolder, PeriodInfo, WaiterInfo,
 };
 use leaselock::schedule::{Period, Schedule};
-use serde::Serialize;
 
+use self::folder::Folder;
+use self::read::Shown;
 use crate::args::{GlobalArgs, ShowArgs};
 use crate::clock;
-use crate::commands::batches::{self, Named};
-use crate::commands::history;
+use crate::commands::{batches, history};
 use crate::config::open;
 use crate::output::exit::CliError;
 use crate::output::layout::{self, field};
@@ -25,22 +26,26 @@ use crate::output::read_progress::ReadProgress;
 use crate::output::times::{self, time_and_age};
 use crate::output::{format, stdout, summary};
 
-/// The `--json` output. A lock and a batch can share a name, but have no fields in common, so both
-/// can be flattened into one object.
-#[derive(Default, Serialize)]
-struct Shown {
-    #[serde(flatten)]
-    info: Option<LockInfo>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    output: Option<String>,
-    #[serde(flatten)]
-    batch: Option<BatchInfo>,
-}
-
 /// Prints the record. An absent or unreadable lock is shown as such, and the exit code is still 0.
 pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
-    let shown = read(global, &store, &args.lock).await?;
+    let progress = || ReadProgress::new(&store, "records", global.quiet);
+    let shown = progress().until(Shown::read(&store, &args.lock)).await;
+
+    let info = shown.as_ref().ok().and_then(|shown| shown.info.as_ref());
+    let may_be_folder = match &shown {
+        Ok(_) => info.is_some_and(|info| info.state == LockState::Absent),
+        Err(error) => batches::is_folder(&store, &args.lock, error).await,
+    };
+    if may_be_folder
+        && let Some(folder) =
+            progress().until(Folder::read(&store, &args.lock, info.cloned())).await?
+    {
+        folder.print(args.json)?;
+        return Ok(0);
+    }
+
+    let shown = shown?;
     if args.json {
         stdout::print_json(&shown)?;
         return Ok(0);
@@ -60,34 +65,6 @@ pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, Cli
     }
     stdout::print(&blocks.join("\n\n"))?;
     Ok(0)
-}
-
-/// Reads the record and the batch called `name`, whichever exist.
-async fn read(global: &GlobalArgs, store: &Store, name: &str) -> Result<Shown, CliError> {
-    let progress = ReadProgress::new(store, "records", global.quiet);
-    let mut shown = Shown::default();
-    match batches::resolve(store, name).await? {
-        Named::Record(info) => {
-            if info.state != LockState::Absent && batches::plan_of(store, name).await?.is_some() {
-                shown.batch = progress.until(store.each(name).inspect()).await?;
-            }
-            shown.output = output_of_last_failure(store, &info).await;
-            shown.info = Some(*info);
-        }
-        Named::Batch(prefix) => shown.batch = progress.until(store.each(prefix).inspect()).await?,
-    }
-    Ok(shown)
-}
-
-/// Reads the output stored by `--keep-stderr`. An error only causes a warning, because the record
-/// is still worth showing.
-async fn output_of_last_failure(store: &Store, info: &LockInfo) -> Option<String> {
-    let token = info.last_failure()?.token;
-    store.output(&info.name).read(token).await.unwrap_or_else(|error| {
-        let cause = format::printable(&CliError::from(error).message);
-        format::print_status(&format!("cannot read the output of the last failure: {cause}"));
-        None
-    })
 }
 
 /// Formats the last failure and its `output`.
