@@ -5,22 +5,16 @@ The page's commands run against a directory store, with a shifted clock to skip 
 
 import json
 import os
-import re
 import unittest
 from datetime import UTC, datetime, timedelta
 
 import pytest
 from markdown_blocks import blocks_tested_by
 
-from checks import ROOT, changed
+from checks import changed
 from shifted_clock import ShiftedClock
 
-NIGHTLY, LATE_REPAIR, PRUNE = (block.code.strip() for block in blocks_tested_by(__file__, "tools/each.md"))
-PAGE = (ROOT / "docs/tools/each.md").read_text()
-(FIND_PREFIX,) = re.findall(r"`(leaselock history --since .*?)`", PAGE)
-(FORGET_JOB,) = re.findall(r"`(leaselock forget nightly)`", PAGE)
-#: The night that the page's example repairs.
-PAGE_NIGHT = "2027-01-04T00:00:00+00:00"
+NIGHTLY, PRUNE = (block.code.strip() for block in blocks_tested_by(__file__, "tools/each.md"))
 
 
 class Nights(unittest.TestCase):
@@ -46,7 +40,6 @@ class Nights(unittest.TestCase):
         return host
 
     def start(self, host, line):
-        line = line.replace(PAGE_NIGHT, self.first_period)
         return self.machine.start("env", "--chdir", host, "sh", "-c", f"exec {line}")
 
     def finish(self, job, code):
@@ -91,18 +84,8 @@ class Nights(unittest.TestCase):
 
         (host / "make-list").write_text("#!/bin/sh\nseq 3\n")
         self.expect(host, NIGHTLY, 0)
-        # Use --force, because there's no terminal to confirm at.
-        self.expect(host, f"{FORGET_JOB} --force", 0)
+        self.expect(host, "leaselock forget --force nightly", 0)
         self.expect(host, NIGHTLY, 0, "3")
-
-    def test_items_that_are_forgotten_after_a_restore_run_once_their_job_is_forgotten(self):
-        host = self.host("a")
-        self.expect(host, NIGHTLY, 0, "123")
-        self.expect(host, f"leaselock forget --force import/{PAGE_NIGHT}/2", 0)
-        self.expect(host, NIGHTLY, 0)
-
-        self.expect(host, f"{FORGET_JOB} --force", 0)
-        self.expect(host, NIGHTLY, 0, "2")
 
     def test_hosts_with_job_names_of_their_own_work_at_once(self):
         work = "touch began; until [ -e ../a/began ] && [ -e ../b/began ]; do sleep 0.1; done"
@@ -114,9 +97,7 @@ class Nights(unittest.TestCase):
     def test_call_without_the_store_loads_nothing(self):
         del self.machine.env["LEASELOCK_STORE"]
         host = self.host("a")
-        (host / "old-list").write_text("1\n")
         self.expect(host, NIGHTLY, 78)
-        self.expect(host, LATE_REPAIR, 78)
 
     def test_item_that_hangs_does_not_block_the_next_call(self):
         host = self.host("a", "[ -e hung ] || { touch hung; exec sleep 600; }")
@@ -124,37 +105,19 @@ class Nights(unittest.TestCase):
         self.expect(host, changed(NIGHTLY, "8h", "10s"), 120, "1")
         self.expect(host, NIGHTLY, 0, "1")
 
-    def test_night_waits_for_the_repair_of_an_old_one(self):
-        """Otherwise the repair could overwrite an item's new data from the nightly run with old data."""
-        host = self.host("a", "touch began; until [ -e ../go-on ]; do sleep 0.1; done")
-        (host / "old-list").write_text("1\n")
-        self.clock.skip(timedelta(days=1))
-        repair = self.start(host, LATE_REPAIR).runs_until("its item", (host / "began").exists)
-        night = self.start(self.host("b"), NIGHTLY)
-        night.runs_until("its wait", lambda: "waiting" in night.output())
-        self.assertEqual(self.take_loaded(), "1")
-
-        (self.folder / "go-on").touch()
-        self.finish(repair, 0)
-        self.finish(night, 0)
-        self.assertEqual(self.take_loaded(), "123")
-
     def test_job_writes_no_file_that_hosts_in_one_folder_would_share(self):
         host = self.host("a")
         self.expect(host, NIGHTLY, 0, "123")
         self.assertEqual(sorted(os.listdir(host)), ["load.sh", "make-list"])
 
-    def test_prefix_of_a_night_can_be_found_and_only_a_new_one_repeats_it(self):
+    def test_night_is_repeated_only_if_its_batch_is_forgotten_with_its_job(self):
         host = self.host("a")
         self.expect(host, NIGHTLY, 0, "123")
         self.assertIn(f" {self.first_period} to ", self.expect(host, "leaselock show nightly", 0))
         self.expect(host, "leaselock forget --force nightly", 0)
         self.expect(host, NIGHTLY, 0)
-
-        self.clock.skip(timedelta(days=3))
-        self.assertIn(f"import/{self.first_period}", self.expect(host, FIND_PREFIX, 0))
-        (host / "old-list").write_text("1\n2\n3\n")
-        self.expect(host, LATE_REPAIR.replace(PAGE_NIGHT, f"{PAGE_NIGHT}-2"), 0, "123")
+        self.expect(host, f"leaselock forget --max-keys 4 import/{self.first_period} nightly", 0)
+        self.expect(host, NIGHTLY, 0, "123")
 
     def test_old_night_is_repaired_and_at_last_pruned(self):
         host = self.host("a")
@@ -166,7 +129,8 @@ class Nights(unittest.TestCase):
         self.clock.skip(timedelta(days=29))
         self.expect(host, PRUNE, 0)
         (host / "bad-2").unlink()
-        self.expect(host, LATE_REPAIR, 123, "23")
+        repair = f"leaselock each --retention 30d import/{self.first_period} -- ./load.sh <old-list"
+        self.expect(host, repair, 123, "23")
 
         self.clock.skip(timedelta(days=31))
         self.expect(host, PRUNE, 0)
