@@ -7,6 +7,7 @@
 //!
 //! - A success is recorded only for work that ran to completion, for that key and period. No period
 //!   is skipped without a report, and no work starts beyond its caller's `max_attempts`.
+//! - Outputs that are named after a job's cursor contain each row exactly once.
 //! - An entry that has left a record never returns, and an ended ticket never reopens.
 //! - Unless a fault affects it, a waiter acquires a free lock, or a dead holder's lock, in time and
 //!   in order. Once the faults stop, every user gets every lock.
@@ -25,6 +26,7 @@ mod batch;
 mod batch_info;
 mod busy;
 mod calls;
+mod cursors;
 mod guards;
 mod holders;
 mod knowledge;

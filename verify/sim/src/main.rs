@@ -72,6 +72,9 @@ struct Arguments {
     /// Runs an `each` batch in every seed
     #[arg(long)]
     only_each: bool,
+    /// Runs a scheduled job with a cursor in every seed
+    #[arg(long, conflicts_with = "only_each")]
+    only_cursors: bool,
     /// Makes the store misbehave in this way
     #[arg(long, value_enum)]
     mutant: Option<StoreFault>,
@@ -119,6 +122,7 @@ fn options(arguments: &Arguments) -> Options {
     Options {
         keep: arguments.keep.clone(),
         only_each: arguments.only_each,
+        only_cursors: arguments.only_cursors,
         rates_beyond: arguments.rates_beyond,
         mutant: arguments.mutant.map(|fault| match fault {
             StoreFault::ReusedEtag => Mutant::ReusedEtag,
@@ -212,12 +216,13 @@ fn explain(outcome: &Outcome, arguments: &Arguments) {
     let keep: Vec<_> = shrunk.keep.iter().map(ToString::to_string).collect();
     let beyond = if arguments.rates_beyond { " --rates-beyond" } else { "" };
     let each = if arguments.only_each { " --only-each" } else { "" };
+    let cursors = if arguments.only_cursors { " --only-cursors" } else { "" };
     let mutant = match arguments.mutant.and_then(|fault| fault.to_possible_value()) {
         Some(value) => format!(" --mutant {}", value.get_name()),
         None => String::new(),
     };
     println!(
-        "repeat with: --seed {} --keep {}{beyond}{each}{mutant}",
+        "repeat with: --seed {} --keep {}{beyond}{each}{cursors}{mutant}",
         outcome.seed,
         keep.join(",")
     );

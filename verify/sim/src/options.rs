@@ -9,6 +9,8 @@ pub struct Options {
     pub rates_beyond: bool,
     /// Runs an `each` batch in every seed.
     pub only_each: bool,
+    /// Runs a scheduled job with a cursor in every seed.
+    pub only_cursors: bool,
     /// Makes the store misbehave in this way.
     pub mutant: Option<Mutant>,
     /// Records a timeline that can be printed or drawn.

@@ -105,6 +105,7 @@ const SOMETIMES: &[&str] = &[
     "results returned in their period",
     "results returned after their period",
     "results refused after their period",
+    "cursors stored",
     "waits that ended with their period",
     "calls refused for a clock that is ahead",
     "calls refused for a clock that is behind",
@@ -241,11 +242,28 @@ const SOMETIMES_IN_BATCHES: &[&str] = &[
     "each: refusals to forget",
 ];
 
+/// Events that must occur with `--only-cursors`. Too few other seeds have a scheduled job.
+const SOMETIMES_WITH_CURSORS: &[&str] = &[
+    "cursors stored",
+    "cursors stored under a later entry",
+    "cursors withheld from a success",
+    "cursors forgotten",
+    "cursors received after a crash",
+    "cursors received after missed periods",
+    "outputs replaced",
+    "pruners kept: cursor",
+];
+
 /// Returns the events that a long run with these `options` must contain, but that never happened.
 pub fn missing(counts: &Counts, options: &Options) -> Vec<&'static str> {
-    let of_locks = if options.only_each { &[] } else { SOMETIMES };
-    let events = of_locks.iter().chain(SOMETIMES_IN_BATCHES);
-    events.copied().filter(|what| counts.get(what) == 0).collect()
+    let events = if options.only_cursors {
+        SOMETIMES_WITH_CURSORS.to_vec()
+    } else if options.only_each {
+        SOMETIMES_IN_BATCHES.to_vec()
+    } else {
+        [SOMETIMES, SOMETIMES_IN_BATCHES].concat()
+    };
+    events.into_iter().filter(|what| counts.get(what) == 0).collect()
 }
 
 /// Formats the counts as a table.

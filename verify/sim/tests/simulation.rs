@@ -44,6 +44,19 @@ fn everything_that_matters_happens_and_every_promise_is_kept() {
 
 #[test]
 #[ignore = "slow without optimisation: ./test simulation-tests"]
+fn outputs_named_by_cursor_have_each_row_once_whatever_happens_to_their_job() {
+    let options = Options { only_cursors: true, ..Options::default() };
+    let mut counts = Counts::default();
+    for seed in 0..500 {
+        let outcome = run(seed, &options);
+        assert_kept(&outcome);
+        counts.merge(outcome.counts);
+    }
+    assert_eq!(missing(&counts, &options), [""; 0]);
+}
+
+#[test]
+#[ignore = "slow without optimisation: ./test simulation-tests"]
 fn a_seed_repeats_in_any_order_and_with_a_timeline() {
     let trace = |seed, timeline| {
         run(seed, &Options { timeline, only_each: seed >= 40, ..Options::default() }).trace

@@ -10,7 +10,7 @@
 //! Every run returns a unique result. That lets us identify the run even if its result is recorded
 //! under a later entry, with a different token.
 //!
-//! This module also forwards a key's events to `attempts`, `periods` and `plain_holds`.
+//! This module also forwards a key's events to `attempts`, `periods`, `cursors` and `plain_holds`.
 
 use leaselock::ErrorKind;
 use proto::record::{EndReason, HolderEntry, OnceResult, Payload, Record};
@@ -86,6 +86,7 @@ impl Checker {
 
         self.judge_plain_holds(now, &write);
         self.judge_change_of_period(now, &write);
+        self.note_end_of_period(&write);
         self.judge_attempts(now, &write);
         self.judge_results(now, &write);
         self.note_wanted_since(&write);
@@ -94,8 +95,12 @@ impl Checker {
             let period = after.period.as_ref().map(|period| period.start);
             let missed_periods = self.missed_before(lock, period);
             let work = &mut self.locks[lock].work;
-            let facts =
-                RunFacts { period, missed_periods, failed_attempts: work.failed_attempts() };
+            let facts = RunFacts {
+                period,
+                missed_periods,
+                failed_attempts: work.failed_attempts(),
+                cursor: work.load.received,
+            };
             let last_failure = work.failures.last().copied();
             work.runs.insert(entry.id, TrackedRun { entered: now, facts, last_failure });
 
@@ -125,6 +130,9 @@ impl Checker {
     pub(super) fn key_pruned(&mut self, now: Time, lock: usize, process: usize) {
         let Some(record) = &self.locks[lock].record else { return };
         let (has_result, has_period) = (record.done.is_some(), record.period.is_some());
+        if self.locks[lock].work.load.received > 0 {
+            self.violate(now, "pruning keeps a cursor", || format!("p{process} pruned one"));
+        }
         if has_period {
             self.violate(now, "no period is passed over without a report", || {
                 format!("p{process} pruned the count of missed periods")
@@ -217,7 +225,8 @@ impl Checker {
         let result = done.result.value().map(Payload::to_json).unwrap_or_default();
         let period = write.after.period.as_ref().map(|period| period.start);
         let work = &self.locks[write.lock].work;
-        let run = work.succeeded.get(&result).and_then(|id| work.runs.get(id)).copied();
+        let run_id = work.succeeded.get(&result).copied();
+        let run = run_id.and_then(|id| work.runs.get(&id)).copied();
         let is_refused = work.refused.contains(&result);
         if run.is_none_or(|run| run.facts.period != period) {
             let promise =
@@ -235,6 +244,9 @@ impl Checker {
             self.counts.add("results recorded after a hold without work");
         }
         self.period_succeeded(now, write.lock, period);
+        if let Some(id) = run_id {
+            self.judge_new_cursor(now, write, id, done);
+        }
         let retention = done.retention;
         let recorded =
             Recorded { token, result, retention, period, from: now, until: None, gone: None };
@@ -263,6 +275,7 @@ impl Checker {
         // If the guard never had an entry, `guard_begins` has already reported that.
         let Some(run) = self.locks[lock].work.runs.get(&id).copied() else { return };
         self.judge_period_of_run(now, call, run.facts, told, hosts);
+        self.judge_cursor_of_run(now, run.facts, told);
         self.judge_new_attempt(now, call, run, told, hosts);
     }
 

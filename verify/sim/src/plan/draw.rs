@@ -30,8 +30,9 @@ impl Plan {
     pub(crate) fn of_seed(seed: u64, options: &Options) -> Self {
         let mut rng = stream(seed, &[1]);
         let seconds = rng.one_of(&[1, 2, 3, 5, 10, 10, 10, 20, 20, 30, 30, 60]);
-        let has_batch = has_batch(seed, options);
-        let uneven = Uneven::draw(seed).filter(|uneven| !has_batch || uneven.scene.is_none());
+        let has_batch = has_batch(seed, options) && !options.only_cursors;
+        let allows_scene = !has_batch && !options.only_cursors;
+        let uneven = Uneven::draw(seed).filter(|uneven| allows_scene || uneven.scene.is_none());
         let seconds = uneven.as_ref().and_then(|uneven| uneven.ttl).unwrap_or(seconds);
         let ttl = Duration::from_secs(seconds);
         let exact = rng.chance(5);
@@ -66,6 +67,9 @@ impl Plan {
             habits,
             faults: Vec::new(),
         };
+        if options.only_cursors {
+            plan.add_scheduled_job(&mut stream(seed, &[71]));
+        }
         plan.multi_lock = plan.locks > 1 && stream(seed, &[16]).chance(50);
         plan.add_local_handoff(&mut stream(seed, &[17]));
         if uneven.as_ref().is_none_or(|uneven| uneven.scene.is_none()) {
@@ -88,7 +92,9 @@ impl Plan {
         if has_batch {
             plan.set_batch(&mut stream(seed, &[61]));
         }
-        plan.vary_keys(&mut stream(seed, &[50]));
+        if !options.only_cursors {
+            plan.vary_keys(&mut stream(seed, &[50]));
+        }
         if has_faults {
             plan.add_faults();
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 
-use super::{AttemptLimits, HandoffPlan, Plan};
+use super::{AttemptLimits, HandoffPlan, OncePlan, Plan};
 use crate::rng::Draw;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -46,6 +46,26 @@ impl Plan {
             self.set_clocks(once.period.unwrap_or(self.ttl), rng);
         }
         self.once = Some(once);
+    }
+
+    /// Devotes the run to one scheduled job. Its attempts often fail, and its periods are long
+    /// enough for a success to be recorded after a takeover.
+    pub(super) fn add_scheduled_job(&mut self, rng: &mut SmallRng) {
+        let period = self.ttl * rng.one_of(&[1, 2, 4]);
+        self.once = Some(OncePlan {
+            keys: 1,
+            share: 100,
+            retention: None,
+            period: Some(period),
+            limits: Some(AttemptLimits::default()),
+            plain_holds: rng.one_of(&[0, 20]),
+            handoff: None,
+            has_operators: true,
+        });
+        self.queue_locks = None;
+        self.quorum = false;
+        self.length *= 2;
+        self.set_clocks(period, rng);
     }
 
     /// Makes all clocks agree to within a second, and then sometimes sets one of them wrong, by

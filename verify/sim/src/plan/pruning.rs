@@ -34,6 +34,12 @@ impl Plan {
             }
         }
 
+        // Forget a scheduled job early in the first lull, so that only its cursor protects it.
+        if self.once.is_some_and(|once| once.period.is_some()) {
+            let kind = FaultKind::Forget { process: 0, lock: self.once_keys().start };
+            self.faults.push(Fault { time: FaultTime::At(pruning.busy + LULL / 6), kind });
+        }
+
         for number in 1..=LULLS {
             for _ in 0..rng.one_of(&[1, 1, 2]) {
                 let at = pruning.end_of_lull(number) + rng.up_to(self.round_trip() / 4);

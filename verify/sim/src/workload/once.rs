@@ -6,6 +6,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use leaselock::inspect::EndReason;
 use leaselock::once::{Once, Run, Start};
 use leaselock::schedule::Schedule;
 use leaselock::{LeasePhase, LossReason, Result};
@@ -152,12 +153,26 @@ impl User {
             period: guard.period().map(|period| period.start().into()),
             missed_periods: guard.missed_periods(),
             failed_attempts: run.attempt() - 1,
+            cursor: guard.cursor().map_or(0, |text| text.parse().expect("is a row's number")),
         };
         let previous = guard.previous();
+        let follows_crash = previous.as_ref().is_some_and(|run| run.ended == EndReason::Expired);
         self.with_world(|world| {
+            if follows_crash && told.cursor > 0 {
+                world.count("cursors received after a crash");
+            }
             world.work_begins(call, number, told);
             world.checker.judge_previous(world.now, number, previous);
         });
+
+        // Some scheduled runs find no new rows, and set no cursor.
+        if told.period.is_some()
+            && !call.is_multiple_of(5)
+            && let Some(last) =
+                self.with_world(|world| world.checker.load_rows(world.now, number, told.cursor))
+        {
+            guard.set_cursor(last.to_string()).expect("a number is a valid cursor");
+        }
         Work { run, number, result: format!("r{call}") }
     }
 

@@ -35,6 +35,29 @@ pub(crate) struct TrackedWork {
     pub(crate) period_changed: Option<Time>,
     /// The `wanted_since` values set by calls that were waiting to run the work.
     pub(crate) wanted_since: BTreeSet<WallTime>,
+    pub(crate) load: TrackedLoad,
+}
+
+/// A scheduled job's incremental load. A cursor is the number of a row, or 0 for none.
+#[derive(Debug, Default)]
+pub(crate) struct TrackedLoad {
+    /// How many rows the source has.
+    pub(crate) rows: u64,
+    /// The outputs, by the cursor that they're named after.
+    pub(crate) outputs: BTreeMap<u64, Output>,
+    /// The cursor that each run has set.
+    pub(crate) cursors_set: BTreeMap<HolderId, u64>,
+    /// The cursor from earlier periods.
+    pub(crate) received: u64,
+    /// The cursor that the current period's success has stored.
+    pub(crate) left: Option<u64>,
+}
+
+/// The rows from just after a cursor up to `last`, as written by the run with `token`.
+#[derive(Debug)]
+pub(crate) struct Output {
+    pub(crate) last: u64,
+    pub(crate) token: u64,
 }
 
 impl TrackedWork {
@@ -77,6 +100,8 @@ pub(crate) struct RunFacts {
     pub(crate) period: Option<WallTime>,
     pub(crate) missed_periods: u32,
     pub(crate) failed_attempts: u32,
+    /// The job's cursor, or 0 if it has none.
+    pub(crate) cursor: u64,
 }
 
 /// A failed attempt.
