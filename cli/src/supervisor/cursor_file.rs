@@ -34,7 +34,7 @@ pub(super) fn write(path: Option<&Path>, guard: &LockGuard) -> Result<(), CliErr
     }
 }
 
-/// Sets the cursor of `guard` from the file, unless that is unchanged, empty or deleted.
+/// Sets the cursor of `guard` from the file, unless that is unchanged, blank or deleted.
 ///
 /// # Errors
 /// Fails if the file can't be read, or doesn't contain a valid cursor.
@@ -54,9 +54,9 @@ pub(super) fn read(path: &Path, guard: &LockGuard) -> Result<(), Box<dyn Error>>
     }
 
     let text = text_file::read(File::open(path)?, MAX_SIZE)?;
-    let cursor = text.trim_end_matches(['\r', '\n']);
-    if !cursor.is_empty() {
-        guard.set_cursor(cursor)?;
+    // `psql -t` prints a space for NULL.
+    if !text.trim_ascii().is_empty() {
+        guard.set_cursor(text.trim_end_matches(['\r', '\n']))?;
     }
     Ok(())
 }

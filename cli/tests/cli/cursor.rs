@@ -99,9 +99,9 @@ fn success_that_is_recorded_after_an_outage_stores_its_cursor(backend: Backend) 
 }
 
 #[test]
-fn empty_or_deleted_file_keeps_the_cursor() {
+fn blank_or_deleted_file_keeps_the_cursor() {
     let sandbox = sandbox_at_100();
-    for script in [": > $C", r"printf '\r\n\n' > $C", "rm $C", "true"] {
+    for script in [": > $C", r"printf ' \r\n\n' > $C", "rm $C", "true"] {
         assert_code(&run(&sandbox, &format!("test $(cat $C) = 100 && {script}")), 0);
     }
     assert_eq!(next_cursor(&sandbox), "100");
