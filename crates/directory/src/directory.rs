@@ -19,6 +19,7 @@ use object_store::{
     Result,
 };
 
+use crate::durable::DurableFolders;
 use crate::error::{DirectoryError, file_error, generic, is_missing_file, not_found};
 use crate::file_system::FileSystem;
 use crate::object::{self, DirectoryObject, ObservedObject, Staged};
@@ -53,6 +54,7 @@ pub(crate) struct Directory {
     pub(crate) has_subsecond_times: AtomicBool,
     /// When each directory was last swept, in seconds by the file system's clock.
     pub(crate) swept: Mutex<HashMap<PathBuf, i64>>,
+    pub(crate) durable: DurableFolders,
 }
 
 impl Directory {
@@ -93,7 +95,7 @@ impl Directory {
             check_mode(location, &options.mode, observed.as_ref())?;
             let written = match observed.as_ref().filter(|observed| !observed.is_empty()) {
                 Some(observed) => object.replace(observed, new),
-                None => object.create(new, &self.root.0),
+                None => object.create(new, &self.root.0, &self.durable),
             };
             if let Some(tag) = written.map_err(failed)? {
                 if observed.is_none() {

@@ -33,6 +33,7 @@ use std::time::Duration;
 use rustix::fs::{AtFlags, CWD, Dir, DirEntry, OFlags, Timespec, Timestamps, UTIME_NOW, utimensat};
 use rustix::io::Errno;
 
+use crate::durable::DurableFolders;
 use crate::error::found;
 use crate::file_system::FileSystem;
 use crate::version::{NewVersion, StoredVersion, Tag};
@@ -297,7 +298,12 @@ impl DirectoryObject<'_> {
     /// # Errors
     ///
     /// After an error, the object may or may not exist.
-    pub(crate) fn create(&self, new: &NewVersion, root: &Path) -> io::Result<Option<Tag>> {
+    pub(crate) fn create(
+        &self,
+        new: &NewVersion,
+        root: &Path,
+        durable: &DurableFolders,
+    ) -> io::Result<Option<Tag>> {
         let parent = self.path.parent().unwrap_or(root);
         let staged = Staged::directory(parent)?;
         let tag = Tag::random();
@@ -313,13 +319,8 @@ impl DirectoryObject<'_> {
         {
             return self.clear_leftovers(error);
         }
-        // Sync every ancestor up to the root: its creator may have died before making it durable.
-        for above in parent.ancestors() {
-            sync(above).map_err(io::Error::other)?;
-            if above == root {
-                break;
-            }
-        }
+        sync(parent).map_err(io::Error::other)?;
+        durable.sync_above(parent, root, sync).map_err(io::Error::other)?;
         Ok(Some(tag))
     }
 
