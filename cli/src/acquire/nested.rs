@@ -19,6 +19,8 @@ use std::convert::Infallible;
 use std::env;
 use std::ffi::OsString;
 use std::path::PathBuf;
+#[cfg(unix)]
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures::future::{join_all, pending};
@@ -232,24 +234,28 @@ fn shares_a_name(request: &AcquireRequest, held: &[HeldLock]) -> bool {
 /// `leaselock run a -- env -i …`.
 #[cfg(unix)]
 fn values_from_ancestors(variable: &str) -> Vec<String> {
-    let mut values = Vec::new();
+    // `each` asks for every item, so walk `/proc` only once.
+    static ENVIRONMENTS: LazyLock<Vec<String>> = LazyLock::new(environments_from_outer_commands);
+
     let prefix = format!("{variable}=");
+    let entries = ENVIRONMENTS.iter().flat_map(|environment| environment.split('\0'));
+    entries.filter_map(|entry| entry.strip_prefix(&prefix)).map(str::to_owned).collect()
+}
+
+#[cfg(unix)]
+fn environments_from_outer_commands() -> Vec<String> {
+    let mut environments = Vec::new();
     let ancestors = procfs::ancestors();
     for (process, parent) in ancestors.iter().zip(ancestors.iter().skip(1)) {
         // Only consider direct children of a watchdog, the `leaselock run` process that starts the
         // user's command. They got the variable from a command that is still our ancestor. Any
         // other process may have inherited it from a command that isn't waiting for us, so there
         // would be no deadlock. An unreadable environment counts as empty.
-        if !parent.is_watchdog() {
-            continue;
-        }
-        let environment =
-            procfs::read(&format!("/proc/{}/environ", process.pid)).unwrap_or_default();
-        for value in environment.split('\0').filter_map(|entry| entry.strip_prefix(&prefix)) {
-            values.push(value.to_owned());
+        if parent.is_watchdog() {
+            environments.extend(procfs::read(&format!("/proc/{}/environ", process.pid)));
         }
     }
-    values
+    environments
 }
 
 /// Windows has no `run`, so no ancestor can be one.
