@@ -3,7 +3,7 @@
 //! `main` parses the command line, merges it with the configuration, and calls one of the
 //! [`commands`]. Most commands run as a single process, but `run` and `elect` use three: the
 //! [`supervisor`] holds the lock, the *child* is the user's command, and the [`watchdog`] keeps the
-//! child from outliving the lease. `each` has these three processes per worker.
+//! child from outliving the lease. `each` has one supervisor, and the other two per job.
 //!
 //! Each module may only import those after it in this list, which a test enforces: [`commands`],
 //! [`supervisor`], [`watchdog`], [`acquire`], [`config`], [`args`], [`sys`], [`output`], [`clock`].

@@ -69,10 +69,10 @@ pub(crate) struct EachArgs {
     /// Log each attempt of this call to FILE
     ///
     /// The columns are item, host, start, seconds, attempt, exit_code, outcome and batch. The exit
-    /// code is that of `run --once`, or empty if the job was killed.
+    /// code is that of `run --once`. If a row can't be written, the batch goes on without a log.
     ///
     /// If FILE is a job log whose last row is from this batch, rows are appended. Otherwise it is
-    /// overwritten. +FILE always appends, and - is stdout.
+    /// overwritten. +FILE always appends. - is stdout, and CMD then writes to pipes.
     ///
     /// Columns are separated by tabs, and an item stands as given, so that a script can pass it to
     /// `each` again. There are two exceptions. A control character is escaped, as in `\t`. An item
@@ -132,7 +132,8 @@ pub(crate) struct EachArgs {
 
     /// At the end, print a JSON report to stderr
     ///
-    /// Its fields are total, done, ran_here, failures, open and exit_code.
+    /// Its fields are total, done, ran_here, failures, open and exit_code, and sometimes halted and
+    /// lost_output.
     #[arg(long)]
     pub(crate) json: bool,
 

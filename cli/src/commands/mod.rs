@@ -2,8 +2,8 @@
 //! [`batches`] contains shared helpers for working with `each` batches.
 //!
 //! Every subcommand runs in the process that the user started. When `run` or `elect` forks, that
-//! process becomes the supervisor and the forked copy becomes the watchdog. `each` forks its
-//! workers first.
+//! process becomes the supervisor and the forked copy becomes the watchdog. `each` forks one
+//! watchdog per job.
 
 mod batches;
 pub(crate) mod break_lock;

@@ -88,11 +88,11 @@ struct RedactedStderr {
 
 impl Write for RedactedStderr {
     // The layer passes a whole event per call, so a URL is never split across calls. We always
-    // report success, because `stderr::write` drops output for a slow reader rather than block a
+    // report success, because `stderr` drops output for a slow reader rather than block a
     // thread that renews a lease.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = redact::redact(&String::from_utf8_lossy(event));
-        stderr::write(format!("{}{}\n", self.prefix, format::printable(text.trim_end())));
+        stderr::write_message(format!("{}{}\n", self.prefix, format::printable(text.trim_end())));
         Ok(event.len())
     }
 

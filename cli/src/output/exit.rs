@@ -4,7 +4,6 @@
 //! use. Most come from `sysexits.h`. Scripts depend on them, and `--help` lists them.
 
 use leaselock::{Error, ErrorKind};
-use serde::{Deserialize, Serialize};
 
 use crate::output::format;
 use crate::output::redact;
@@ -36,6 +35,8 @@ const OTHER_REQUEST: u8 = 65;
 pub(crate) const UNAVAILABLE: u8 = 69;
 /// A bug or an operating system failure (`EX_SOFTWARE`).
 pub(crate) const INTERNAL: u8 = 70;
+/// Stdout or a job log can't be written, as on a full disk (`EX_IOERR`).
+pub(crate) const CANNOT_WRITE: u8 = 74;
 /// Credentials are missing, or the store rejected them (`EX_NOPERM`).
 const DENIED: u8 = 77;
 /// A setting, a file or the store itself needs an operator's attention (`EX_CONFIG`).
@@ -55,7 +56,7 @@ pub(crate) fn for_signal(signal: i32) -> u8 {
 }
 
 /// A fatal error: what went wrong, what to do about it, and the exit code.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 pub(crate) struct CliError {
     pub(crate) code: u8,
     pub(crate) message: String,
@@ -196,6 +197,7 @@ mod tests {
             OTHER_REQUEST,
             UNAVAILABLE,
             INTERNAL,
+            CANNOT_WRITE,
             DENIED,
             CONFIGURATION,
         ] {

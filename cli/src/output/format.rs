@@ -7,7 +7,7 @@ use crate::output::stderr;
 /// Prints a [`printable`] line to stderr. Unlike `eprintln!`, this doesn't hang or panic if nothing
 /// is reading stderr.
 pub(crate) fn print_status(text: &str) {
-    stderr::write(format!("leaselock: {}\n", printable(text)));
+    stderr::write_message(format!("leaselock: {}\n", printable(text)));
 }
 
 /// Formats a count with its noun, such as `1 warning` or `2 warnings`.

@@ -3,6 +3,8 @@
 //! All of the CLI's processes use these modules. The watchdog only prints once the supervisor has
 //! died. Until then, it sends its messages to the supervisor.
 
+#[cfg(unix)]
+pub(crate) mod descriptor;
 pub(crate) mod exit;
 pub(crate) mod format;
 pub(crate) mod layout;

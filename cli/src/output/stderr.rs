@@ -16,16 +16,13 @@ use std::time::Duration;
 
 /// Maximum number of queued messages. When the queue is full we drop the oldest, because the newest
 /// says how the command ended.
-const MAX_QUEUED: usize = 1_000;
+pub(crate) const MAX_QUEUED: usize = 1_000;
 /// How long a sender waits for its message to be written, so that it normally appears before the
 /// child's next output. Also the timeout for a direct write. Both stall the sender, so this is
 /// short.
 const ORDERING_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long pending messages may delay our exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The smallest `PIPE_BUF` that POSIX allows. A ready pipe accepts this many bytes without
-/// blocking.
-const MIN_PIPE_BUF: usize = 512;
 
 /// The message queue. A message keeps its slot at the front while it's being written, so an empty
 /// queue means that everything has been written.
@@ -33,6 +30,10 @@ static MESSAGES: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
 /// Notified whenever a message is added to [`MESSAGES`] or has been written.
 static CHANGED: Condvar = Condvar::new();
 static MAY_START_THREAD: AtomicBool = AtomicBool::new(false);
+static DIVERSION: Mutex<Option<Diversion>> = Mutex::new(None);
+
+/// Takes over the printing of messages. It's called on any thread, and must not block.
+pub(crate) type Diversion = Box<dyn Fn(String) + Send>;
 
 /// Allows the next message to start the writer thread.
 ///
@@ -40,6 +41,19 @@ static MAY_START_THREAD: AtomicBool = AtomicBool::new(false);
 /// no lease that a blocked message could hold up.
 pub(crate) fn allow_thread() {
     MAY_START_THREAD.store(true, Ordering::Relaxed);
+}
+
+/// Passes all further [messages](write_message) to `diversion`, or with `None`, stops doing so.
+pub(crate) fn divert(diversion: Option<Diversion>) {
+    *DIVERSION.lock().unwrap_or_else(PoisonError::into_inner) = diversion;
+}
+
+/// Like [`write`], but for a whole line of our own, which may be [diverted](divert).
+pub(crate) fn write_message(line: String) {
+    if let Some(diversion) = &*DIVERSION.lock().unwrap_or_else(PoisonError::into_inner) {
+        return diversion(line);
+    }
+    write(line);
 }
 
 /// Writes `text`, waiting only briefly for the write to complete.
@@ -100,22 +114,6 @@ fn wait_until_written(messages: MutexGuard<'_, VecDeque<String>>, timeout: Durat
     let _messages = CHANGED.wait_timeout_while(messages, timeout, |queue| !queue.is_empty());
 }
 
-/// Runs `call` with SIGTTOU blocked.
-///
-/// The terminal sends SIGTTOU to a background process that changes its settings, or that writes to
-/// it under `stty tostop`. That would stop this process, and with it our renewals. While the signal
-/// is blocked, the terminal allows the call instead. Only this thread's mask changes, and only
-/// during the call.
-#[cfg(unix)]
-pub(crate) fn with_sigttou_blocked<T>(call: impl FnOnce() -> nix::Result<T>) -> nix::Result<T> {
-    use nix::sys::signal::{SigSet, SigmaskHow, Signal};
-
-    let before = SigSet::from(Signal::SIGTTOU).thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
-    let result = call();
-    before.thread_set_mask()?;
-    result
-}
-
 /// Locks the queue. We ignore poisoning, because a panic in another thread must not make every
 /// later message panic too.
 fn messages() -> MutexGuard<'static, VecDeque<String>> {
@@ -142,50 +140,7 @@ fn write_when_ready(text: &[u8], timeout: Option<Duration>) {
     use std::os::fd::AsFd;
 
     // There is nowhere to report a failure.
-    let _ = write_to(io::stderr().as_fd(), text, timeout);
-}
-
-/// Like [`write_when_ready`], but for any `output`.
-///
-/// We use `poll` rather than making `output` non-blocking, because the child shares that flag with
-/// us.
-#[cfg(unix)]
-pub(crate) fn write_to(
-    output: std::os::fd::BorrowedFd<'_>,
-    text: &[u8],
-    timeout: Option<Duration>,
-) -> nix::Result<()> {
-    use nix::errno::Errno;
-    use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-
-    let timeout = match timeout {
-        Some(timeout) => timeout.try_into().unwrap_or(PollTimeout::ZERO),
-        None => PollTimeout::NONE,
-    };
-    // A larger write could block despite the poll, which only matters if there's a timeout.
-    let max_chunk = if timeout.is_none() { usize::MAX } else { MIN_PIPE_BUF };
-
-    let mut rest = text;
-    while !rest.is_empty() {
-        let ready = poll(&mut [PollFd::new(output, PollFlags::POLLOUT)], timeout);
-        // Timed out. If `poll` itself failed, go ahead and let the write decide.
-        if ready == Ok(0) {
-            return Err(Errno::ETIMEDOUT);
-        }
-
-        let chunk = &rest[..rest.len().min(max_chunk)];
-        match with_sigttou_blocked(|| nix::unistd::write(output, chunk)) {
-            Ok(written @ 1..) => rest = &rest[written..],
-            // A signal interrupted us, or another process made `output` non-blocking. The reader is
-            // still there, so poll again.
-            Err(Errno::EINTR | Errno::EAGAIN) => {}
-            // The reader has gone, as in `leaselock … 2>&1 | head`, or `output` accepts nothing for
-            // some other reason. Retrying could loop forever.
-            Ok(0) => return Err(Errno::EIO),
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
+    let _ = super::descriptor::write(io::stderr().as_fd(), text, timeout);
 }
 
 /// Writes `text` with no timeout, because Windows can't tell whether a write would block. A direct

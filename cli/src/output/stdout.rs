@@ -5,7 +5,7 @@
 
 use std::io;
 #[cfg(unix)]
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::AsFd;
 
 use leaselock::text::printable;
 use serde::Serialize;
@@ -21,31 +21,6 @@ pub(crate) enum Delivery {
     Written,
     /// The reader closed the pipe, so there's no point in printing more.
     NoReader,
-}
-
-/// Whether stdout is a pipe that its reader has closed. Checks without writing anything.
-#[cfg(unix)]
-pub(crate) fn has_lost_its_reader() -> bool {
-    is_closed_pipe(io::stdout().as_fd())
-}
-
-/// Like [`has_lost_its_reader`], but for any output.
-#[cfg(unix)]
-pub(crate) fn is_closed_pipe(output: BorrowedFd<'_>) -> bool {
-    use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-
-    // Linux reports a closed pipe as an error, and macOS as a hangup.
-    let closed = PollFlags::POLLERR | PollFlags::POLLHUP;
-    let mut ends = [PollFd::new(output, PollFlags::POLLHUP)];
-    poll(&mut ends, PollTimeout::ZERO).is_ok()
-        && ends[0].revents().is_some_and(|events| events.intersects(closed))
-}
-
-/// Whether stdout and stderr refer to the same file, as they do after `2>&1`.
-#[cfg(unix)]
-pub(crate) fn is_also_stderr() -> io::Result<bool> {
-    let (out, err) = (rustix::fs::fstat(io::stdout())?, rustix::fs::fstat(io::stderr())?);
-    Ok((out.st_dev, out.st_ino) == (err.st_dev, err.st_ino))
 }
 
 /// Prints `text` for people to read, making each of its lines [`printable`].
@@ -81,7 +56,7 @@ pub(crate) fn write(bytes: &[u8]) -> Result<Delivery, CliError> {
     match write_all(bytes) {
         Ok(()) => Ok(Delivery::Written),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Delivery::NoReader),
-        Err(error) => Err(CliError::new(exit::INTERNAL, format!("cannot print: {error}"))),
+        Err(error) => Err(CliError::new(exit::CANNOT_WRITE, format!("cannot print: {error}"))),
     }
 }
 
@@ -89,7 +64,7 @@ pub(crate) fn write(bytes: &[u8]) -> Result<Delivery, CliError> {
 #[cfg(unix)]
 fn write_all(bytes: &[u8]) -> io::Result<()> {
     let out = io::stdout().lock();
-    Ok(crate::output::stderr::write_to(out.as_fd(), bytes, None)?)
+    Ok(super::descriptor::write(out.as_fd(), bytes, None)?)
 }
 
 #[cfg(windows)]

@@ -7,10 +7,9 @@
 
 use std::env;
 use std::fs::{self, DirBuilder};
-use std::io::{self, PipeReader, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
+use std::sync::Once;
 
 use nix::unistd::{geteuid, getpid};
 
@@ -22,15 +21,12 @@ use crate::output::format;
 pub(crate) struct DoneDirectory {
     /// We use the first of these that can be created.
     candidates: Vec<PathBuf>,
-    /// A pipe containing a single byte, inherited by all the worker processes of `each`. Only the
-    /// worker that reads the byte warns that the directory couldn't be created.
-    warning_permit: Rc<PipeReader>,
 }
 
 impl DoneDirectory {
     /// Chooses a unique name without creating the directory. Call this before the fork, so that the
     /// watchdog knows what to delete if the supervisor dies.
-    pub(crate) fn choose() -> io::Result<Self> {
+    pub(crate) fn choose() -> Self {
         let name = format!("leaselock-{}-{:x}", getpid(), Timestamp::now().boot.as_nanos());
         // The last two are fallbacks for containers with a read-only root. They come last because
         // systemd empties them when the user logs out, and a job may run longer than that.
@@ -43,13 +39,10 @@ impl DoneDirectory {
         let paths = parents.iter().map(|parent| Path::new(parent).join(&name));
         // Skip relative paths, which would break if the child changed its working directory.
         let candidates = paths.filter(|path| path.is_absolute()).collect();
-
-        let (reader, mut writer) = io::pipe()?;
-        writer.write_all(&[0])?;
-        Ok(Self { candidates, warning_permit: Rc::new(reader) })
+        Self { candidates }
     }
 
-    /// Returns a separate directory for one worker or item. If they shared a directory, one item's
+    /// Returns a separate directory for one slot or item. If they shared a directory, one item's
     /// done file could be mistaken for another's.
     pub(crate) fn numbered(&self, number: u64) -> Self {
         let mut numbered = self.clone();
@@ -72,13 +65,14 @@ impl DoneDirectory {
             }
         }
 
-        let may_warn = self.warning_permit.as_ref().read_exact(&mut [0]).is_ok();
-        if may_warn {
+        // `each` would otherwise warn for every item.
+        static WARNING: Once = Once::new();
+        WARNING.call_once(|| {
             format::print_status(&format!(
                 "CMD gets no LEASELOCK_DONE_FILE ({}); hint: set TMPDIR to a writable directory",
                 errors.join("; ")
             ));
-        }
+        });
         None
     }
 

@@ -217,6 +217,8 @@ pub(crate) fn catches_signal(pid: i32, signal: i32) -> bool {
 
 /// Returns the children that `parent` has started or adopted, including zombies. Returns an empty
 /// list if it is gone or hidden, or if there is no `/proc`.
+///
+/// For this process, call it on the main thread. It may leave out what other threads have started.
 pub(crate) fn children(parent: i32) -> Vec<i32> {
     static KERNEL_LISTS_CHILDREN: OnceLock<bool> = OnceLock::new();
     let kernel_lists_children =
@@ -229,11 +231,15 @@ pub(crate) fn children(parent: i32) -> Vec<i32> {
         return children.map(|process| process.pid).collect();
     }
 
-    // Each thread has its own list. Every pid is followed by a space, so the lists can be
-    // concatenated.
-    let list_of = |thread| read(&format!("/proc/{parent}/task/{thread}/children"));
-    let threads = numbered_entries(&format!("/proc/{parent}/task"));
-    let lists: String = threads.filter_map(list_of).collect();
+    // Each thread has its own list, and orphans go to the main thread's. Skip our other threads,
+    // because `each` may have one per job, and every job looks several times a second.
+    let lists: String = if parent == getpid().as_raw() {
+        read("/proc/thread-self/children").unwrap_or_default()
+    } else {
+        // Every pid is followed by a space, so the lists can be concatenated.
+        let list_of = |thread| read(&format!("/proc/{parent}/task/{thread}/children"));
+        numbered_entries(&format!("/proc/{parent}/task")).filter_map(list_of).collect()
+    };
     lists.split(' ').filter_map(|pid| pid.parse().ok()).collect()
 }
 

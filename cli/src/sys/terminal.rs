@@ -12,7 +12,7 @@ use std::os::unix::fs::FileTypeExt;
 use nix::sys::signal::{Signal, killpg, raise};
 use nix::unistd::{Pid, getpgrp, tcgetpgrp, tcsetpgrp};
 
-use crate::output::stderr;
+use crate::output::{descriptor, stderr};
 use crate::sys::process;
 
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl Terminal {
         if let Some(device) = &self.device {
             // If we're in the background, this call would normally stop us with SIGTTOU. An error
             // means that the group or the terminal is gone.
-            let _ = stderr::with_sigttou_blocked(|| tcsetpgrp(device.as_fd(), group));
+            let _ = descriptor::with_sigttou_blocked(|| tcsetpgrp(device.as_fd(), group));
         }
     }
 

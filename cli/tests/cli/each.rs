@@ -1,4 +1,4 @@
-//! Tests for `each`, whose workers share a list of items and exit once every item is done or has
+//! Tests for `each`, whose calls share a list of items and exit once every item is done or has
 //! failed.
 
 use std::fs::{self, File};
@@ -15,8 +15,11 @@ use crate::schema::Schema;
 use crate::screen::Terminal;
 use crate::support::{
     Running, Sandbox, assert_code, children_of, finish, leaselock, line_of, lives, pid_in, report,
-    require, require_root, stderr, stdout, wait_until, watchdog_of,
+    require, require_root, stderr, stdout, wait_until,
 };
+
+mod output;
+mod watchdogs;
 
 /// A script that appends its item to the file `done`.
 const NOTE: &str = r#"echo "$1" >> done"#;
@@ -59,8 +62,13 @@ fn go(sandbox: &Sandbox) {
     fs::write(sandbox.file("go"), "").unwrap();
 }
 
-fn workers(parent: &Running) -> Vec<Pid> {
-    children_of(parent.pid()).into_iter().map(|(pid, _)| pid).collect()
+fn watchdogs(call: &Running) -> Vec<Pid> {
+    children_of(call.pid()).into_iter().map(|(pid, _)| pid).collect()
+}
+
+fn watchdog_above(call: &Running, child: Pid) -> Pid {
+    let is_above = |watchdog: &Pid| children_of(*watchdog).iter().any(|(pid, _)| *pid == child);
+    watchdogs(call).into_iter().find(is_above).unwrap()
 }
 
 /// Returns how each past hold of an item's key ended.
@@ -113,7 +121,7 @@ fn jobs_sets_how_many_items_run_at_a_time() {
         ["a", "b", "c", "d", "e"].into_iter().filter(has_started).count()
     };
     wait_until("three children", || started() >= 3);
-    assert_eq!((workers(&parent).len(), started()), (3, 3));
+    assert_eq!((watchdogs(&parent).len(), started()), (3, 3));
 
     go(&sandbox);
     let output = parent.output();
@@ -182,49 +190,24 @@ fn item_of_a_dead_host_is_taken_over() {
 }
 
 #[test]
-fn other_worker_finishes_what_a_killed_one_has_begun() {
-    for kills_watchdog in [false, true] {
-        let sandbox = Sandbox::new();
-        // The one-hour TTL proves that the item was freed rather than left to expire.
-        let options = ["-j2", "--ttl", "1h", "--max-attempts", "2"];
-        let parent = Running::start(&mut each(&sandbox, &options, "a\nb\n", WAIT));
-        let children = [child(&sandbox, "a"), child(&sandbox, "b")];
-
-        let worker = workers(&parent)[0];
-        kill(if kills_watchdog { watchdog_of(worker) } else { worker }, Signal::SIGKILL).unwrap();
-        wait_until("the end of its child", || !children.into_iter().all(lives));
-
-        go(&sandbox);
-        assert_code(&parent.output(), 0);
-        assert_eq!(done(&sandbox), ["a", "b"]);
-        assert_eq!(endings(&sandbox, "a").len() + endings(&sandbox, "b").len(), 3);
-    }
-}
-
-#[test]
-fn death_of_the_only_worker_is_no_success_in_spite_of_its_done_file() {
+fn death_of_the_supervisor_is_no_success_in_spite_of_the_done_file() {
     let sandbox = Sandbox::new();
     let script = format!(r#"touch "$LEASELOCK_DONE_FILE"; {WAIT}"#);
     let parent = Running::start(&mut each(&sandbox, &[], "a\n", &script));
     child(&sandbox, "a");
-    kill(workers(&parent)[0], Signal::SIGKILL).unwrap();
+    parent.signal(Signal::SIGKILL);
 
-    let output = parent.output();
-    assert_code(&output, 120);
-    assert!(stderr(&output).contains("every remaining worker was killed"), "{output:?}");
     assert_code(&run_each(&sandbox, &[], "a\n", NOTE), 0);
     assert_eq!(done(&sandbox), ["a"]);
 }
 
 #[test]
-fn killed_parent_leaves_no_process_and_no_lease() {
+fn killed_supervisor_leaves_no_process_and_no_lease() {
     let sandbox = Sandbox::new();
     let parent = Running::start(&mut each(&sandbox, &["-j2", "--ttl", "1h"], "a\nb\n", WAIT));
     let mut processes = vec![child(&sandbox, "a"), child(&sandbox, "b")];
-    for worker in workers(&parent) {
-        processes.extend([worker, watchdog_of(worker)]);
-    }
-    assert_eq!(processes.len(), 6);
+    processes.extend(watchdogs(&parent));
+    assert_eq!(processes.len(), 4);
 
     parent.signal(Signal::SIGKILL);
     wait_until("the end of all processes", || !processes.iter().copied().any(lives));
@@ -522,7 +505,7 @@ fn list_within_one_of_its_own_items_is_refused() {
 fn reader_that_has_gone_stops_the_list() {
     let sandbox = Sandbox::new();
     let program = env!("CARGO_BIN_EXE_leaselock");
-    // With several jobs, the parent has to propagate the closed pipe to them.
+    // With several jobs, the supervisor has to propagate the closed pipe to them.
     let line = format!("seq 9 | {{ {program} each -j2 two -- yes; echo $? > code; }} | head -n 1");
     assert_code(&sandbox.output(&["run", "pipeline", "--", "sh", "-c", &line]), 0);
     assert_eq!(
@@ -728,16 +711,6 @@ fn lines_of_several_jobs_are_not_mixed_up() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
-fn output_that_cannot_be_written_is_an_error() {
-    let sandbox = Sandbox::new();
-    let program = env!("CARGO_BIN_EXE_leaselock");
-    let line = format!("seq 2 | {program} each -j2 job -- printf '%s\\n' > /dev/full");
-    let output = sandbox.output(&["run", "pipeline", "--", "sh", "-c", &line]);
-    assert!(!output.status.success() && stderr(&output).contains("output is lost"), "{output:?}");
-}
-
-#[test]
 fn other_commands_know_a_batch_by_its_prefix_and_items_as_they_were_written() {
     let (sandbox, schema) = (Sandbox::new(), Schema::read());
     let script = format!(r#"[ "$1" != "in/shop 17.csv" ] || [ -e go ] || exit 3; {NOTE}"#);
@@ -863,16 +836,19 @@ fn no_wait_leaves_the_items_of_other_calls_and_a_failure_wins() {
 }
 
 #[test]
-fn no_wait_does_not_take_an_item_of_its_own_killed_worker_for_that_of_another_call() {
+fn no_wait_does_not_take_the_item_of_its_own_dead_watchdog_for_that_of_another_call() {
     let sandbox = Sandbox::new();
     let script = format!(r#"[ "$1" = quick ] || {{ {WAIT}; }}"#);
-    let parent = Running::start(&mut each(&sandbox, &["--no-wait", "-j2"], "slow\nquick", &script));
-    child(&sandbox, "slow");
-    let living = || workers(&parent).into_iter().filter(|&pid| lives(pid)).collect::<Vec<_>>();
-    wait_until("one worker has left", || living().len() == 1);
+    // With `warn`, the child keeps running, and so its item stays held.
+    let options = ["--no-wait", "-j2", "--on-lost=warn", "--ttl=1h"];
+    let parent = Running::start(&mut each(&sandbox, &options, "slow\nquick", &script));
+    let orphan = child(&sandbox, "slow");
+    kill(watchdog_above(&parent, orphan), Signal::SIGKILL).unwrap();
 
-    kill(living()[0], Signal::SIGKILL).unwrap();
-    assert_code(&parent.output(), 120);
+    let output = parent.output();
+    go(&sandbox);
+    wait_until("the end of the orphan", || !lives(orphan));
+    assert_code(&output, 120);
 }
 
 #[test]

@@ -385,5 +385,5 @@ fn joblog_has_the_attempt_of_a_killed_job() {
     kill(children_of(parent.pid())[0].0, Signal::SIGKILL).unwrap();
 
     assert_code(&parent.output(), 120);
-    assert_eq!(rows(&sandbox)[0][4..6], ["1", ""]);
+    assert_eq!(rows(&sandbox)[0][4..7], ["1", "120", "killed"]);
 }

@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn jobs_of_each_share_the_output_or_the_failure_of_a_credential_process() {
     for code in [0, 1] {
-        // The store reports a missing bucket, which ends a job without a second fetch.
+        // The store reports a missing bucket, which ends the call without a second fetch.
         let server = Server::answering(404, "<Error><Code>NoSuchBucket</Code></Error>");
         let sandbox = Sandbox::new();
         let arguments = ["each", "--jobs", "16", "x", "--", "true"];
@@ -21,6 +21,6 @@ fn jobs_of_each_share_the_output_or_the_failure_of_a_credential_process() {
         assert_eq!(fs::read_to_string(&runs).unwrap(), "run\n", "{}", stderr(&output));
         let heads = server.heads.lock().unwrap();
         let signed = heads.iter().filter(|head| head.contains("credential=printed/")).count();
-        assert!(if code == 0 { signed >= 16 } else { heads.is_empty() }, "{heads:?}");
+        assert!(if code == 0 { signed > 0 } else { heads.is_empty() }, "{heads:?}");
     }
 }

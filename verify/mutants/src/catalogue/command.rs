@@ -99,6 +99,35 @@ pub(super) const MUTANTS: &[Mutant] = &[
         caught_by: Rust("cli", "each::item_that_needs_quoting_fails_in_a_remote_command"),
         edits: &[replace("cli/src/commands/each/template.rs", "is_plain(item)", "true")],
     },
+    Mutant {
+        name: "items-start-after-lost-output",
+        mistake: "`each` goes on with the list although it can't forward the items' stdout",
+        caught_by: Rust(
+            "cli",
+            "each::output::full_stdout_starts_no_more_items_and_names_those_that_are_done",
+        ),
+        edits: &[
+            replace(
+                "cli/src/commands/each/display.rs",
+                "printer.stdout_failure().wait().await",
+                "pending::<&u8>().await",
+            ),
+            replace("cli/src/commands/each/worker.rs", "self.display.has_stdout_failed()", "false"),
+        ],
+    },
+    Mutant {
+        name: "held-back-line-counts-as-written",
+        mistake: "an item whose last line is lost isn't named",
+        caught_by: Rust(
+            "cli",
+            "each::output::item_is_named_if_its_unfinished_line_is_lost_at_the_end",
+        ),
+        edits: &[replace(
+            "cli/src/commands/each/printer.rs",
+            "self.relay.is_holding_back(slot)",
+            "false",
+        )],
+    },
     // Reintroduces the bug fixed in 07706f54.
     Mutant {
         name: "hanging-item-not-failed",

@@ -1,7 +1,6 @@
 //! `--joblog`: a table with a row for each attempt of this call.
 //!
-//! Only the parent writes it, so that an attempt gets its row even if its worker is killed. Each
-//! row is a single write in append mode, so several calls can share a file.
+//! Each row is a single write in append mode, so several calls can share a file.
 
 use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
@@ -19,8 +18,10 @@ use leaselock::inspect::this_host;
 use crate::commands::each::attempt::{Attempt, AttemptEnd};
 use crate::commands::each::joblog::earlier::EarlierLog;
 use crate::commands::each::joblog::format::{Format, HEADING};
+use crate::commands::each::relay::Target;
+use crate::output::descriptor;
 use crate::output::exit::{self, CliError};
-use crate::output::stderr;
+use crate::output::format::print_status;
 
 mod earlier;
 mod format;
@@ -37,12 +38,13 @@ pub(super) struct LogFile {
     /// What a torn last row lacks. We write it only with our first row, or a later call would take
     /// the torn row for a whole one of another batch.
     missing_ending: &'static str,
+    has_failed: bool,
 }
 
 /// Writes the rows on a thread, because the file may be a pipe with a slow reader.
 pub(super) struct JobLog {
     rows: Sender<(Attempt, AttemptEnd)>,
-    thread: JoinHandle<io::Result<()>>,
+    thread: JoinHandle<LogFile>,
 }
 
 impl LogFile {
@@ -65,6 +67,29 @@ impl LogFile {
         self.file.is_terminal() || self.file.metadata().is_ok_and(|it| it.file_type().is_fifo())
     }
 
+    /// Returns which of our outputs the log shares with the children, if any.
+    pub(super) fn shared_output(&self) -> Option<Target> {
+        if descriptor::is_same_file(&self.file, io::stdout()) {
+            return Some(Target::Stdout);
+        }
+        descriptor::is_same_file(&self.file, io::stderr()).then_some(Target::Stderr)
+    }
+
+    /// Writes the attempt's row, blocking if the reader is slow. Reports the first error, and then
+    /// writes no more rows, because the last one may be torn.
+    pub(super) fn add(&mut self, attempt: &Attempt, end: &AttemptEnd) {
+        if !self.has_failed
+            && let Err(error) = self.write_attempt(attempt, end)
+        {
+            self.has_failed = true;
+            print_status(&format!("cannot write the job log, so it ends here: {error}"));
+        }
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
     fn open_path(path: &Path, always_appends: bool, prefix: &str) -> io::Result<Self> {
         // If we opened `/dev/stdout` again, we'd empty a redirected file, or overwrite our output.
         let own_output = match path.to_str() {
@@ -81,7 +106,13 @@ impl LogFile {
         };
         let is_csv = path.extension().is_some_and(|it| it.eq_ignore_ascii_case("csv"));
         let format = if is_csv { Format::Csv } else { Format::Tabs };
-        let mut log = Self { file, format, batch: format.cell(prefix), missing_ending: "" };
+        let mut log = Self {
+            file,
+            format,
+            batch: format.cell(prefix),
+            missing_ending: "",
+            has_failed: false,
+        };
 
         let metadata = log.file.metadata()?;
         let mut appends = always_appends;
@@ -112,7 +143,7 @@ impl LogFile {
             humantime::format_rfc3339_millis(UNIX_EPOCH + attempt.started.wall).to_string(),
             format!("{:.3}", end.duration.as_secs_f64()),
             attempt.number.to_string(),
-            end.exit_code.map(|code| code.to_string()).unwrap_or_default(),
+            end.exit_code.to_string(),
             self.format.cell(end.problem.as_deref().unwrap_or("succeeded")),
             self.batch.clone(),
         ])
@@ -122,7 +153,7 @@ impl LogFile {
         let ending = std::mem::take(&mut self.missing_ending);
         let row = format!("{ending}{}\n", cells.join(self.format.separator()));
         // The file may be our stdout, which another program may have made non-blocking.
-        Ok(stderr::write_to(self.file.as_fd(), row.as_bytes(), None)?)
+        Ok(descriptor::write(self.file.as_fd(), row.as_bytes(), None)?)
     }
 }
 
@@ -130,20 +161,22 @@ impl JobLog {
     pub(super) fn start(mut file: LogFile) -> io::Result<Self> {
         let (rows, receiver) = mpsc::channel();
         let write_rows = move || {
-            receiver.into_iter().try_for_each(|(attempt, end)| file.write_attempt(&attempt, &end))
+            for (attempt, end) in receiver {
+                file.add(&attempt, &end);
+            }
+            file
         };
         Ok(Self { rows, thread: thread::Builder::new().spawn(write_rows)? })
     }
 
     pub(super) fn add(&self, attempt: Attempt, end: AttemptEnd) {
-        // This fails after a write error, which `finish` reports.
+        // This only fails if the thread has panicked.
         let _ = self.rows.send((attempt, end));
     }
 
-    /// Waits until every row is written. Returns the error if any was lost.
-    pub(super) fn finish(self) -> Option<CliError> {
+    /// Waits until every row is written. Returns whether any was lost.
+    pub(super) fn finish(self) -> bool {
         drop(self.rows);
-        let error = self.thread.join().ok()?.err()?;
-        Some(CliError::new(exit::INTERNAL, format!("the job log is incomplete: {error}")))
+        self.thread.join().map_or(true, |file| file.has_failed())
     }
 }
