@@ -747,10 +747,8 @@ fn other_commands_know_a_batch_by_its_prefix_and_items_as_they_were_written() {
         assert_eq!(sandbox.show("job")["succeeded"], 2);
         prints(&["history", "job/"], 0, "(a batch");
         prints(&["status", "job"], 64, "leaselock show");
-        for name in ["job", "job/", "job/=batch"] {
-            prints(&["forget", "--force", name], 1, "choose a new prefix");
-            prints(&["forget", name], 1, "choose a new prefix");
-        }
+        prints(&["forget", "--force", "job"], 1, "job is a batch");
+        prints(&["forget", "job/=batch"], 1, "leaselock forget job/");
     }
 
     prints(&["forget", "--force", "job/in/shop 17.csv"], 0, "1 failed attempt is forgotten");

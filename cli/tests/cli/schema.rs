@@ -58,12 +58,8 @@ impl Schema {
         if let Some(kind) = kind.strip_suffix(" or null") {
             return value.is_null() || self.is(kind, value);
         }
-        if let Some(object) = kind.strip_prefix("array of ") {
-            let list = value.as_array();
-            return list.is_some_and(|list| {
-                list.iter().for_each(|value| self.check(object, value));
-                true
-            });
+        if let Some(kind) = kind.strip_prefix("array of ") {
+            return value.as_array().is_some_and(|list| list.iter().all(|it| self.is(kind, it)));
         }
         match kind {
             "string" => value.is_string(),
