@@ -21,14 +21,13 @@
 #   benches/run.sh speed --help       simulate steady traffic and slow requests in the same way
 #   benches/run.sh speed --baseline COMMIT
 #                                     compare with the library from another commit (`crowds` supports this too)
-#   benches/run.sh batches            count the round trips of `each` and `status`, and compare with GNU parallel;
-#                                     with options (see --help), measure existing builds instead of building
+#   benches/run.sh batches --help     measure batches in all four interfaces, and compare with GNU parallel
 #   benches/run.sh node               compare the Node.js package with its peers; see benches/node/run.sh for options
 #
 # Needs Rust (rustup), Python 3 with venv, and npm. When run as root on Debian, it installs everything else.
 set -euo pipefail
 [[ ${1-} != node ]] || exec "$(dirname "$0")/node/run.sh" "${@:2}"
-[[ ${1-} != batches || $# == 1 ]] || exec "$(dirname "$0")/batches.py" "${@:2}"
+[[ ${1-} != batches ]] || exec "$(dirname "$0")/batches/run.sh" "${@:2}"
 cd "$(dirname "$0")/.."
 [[ ${1-} != crowds && ${1-} != speed ]] || exec benches/crowds/run.sh "$@"
 
@@ -36,15 +35,6 @@ die() {
   echo "benches: $*" >&2
   exit 1
 }
-
-if [[ ${1-} == batches ]]; then
-  command -v parallel >/dev/null || die "GNU parallel is missing; on Debian, install the package 'parallel'"
-  cargo build -q --release -p leaselock-cli
-  python3 -m venv target/benches/venv
-  target/benches/venv/bin/pip install -q --upgrade --target target/benches/python ./python
-  node/check.sh --build
-  exec benches/batches.py --command target/release/leaselock --python target/benches/python --node node
-fi
 
 report_only=0
 docs=docs/internals

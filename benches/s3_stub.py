@@ -29,14 +29,6 @@ class Object:
         return f'"{hashlib.md5(self.body).hexdigest()}"'
 
 
-@dataclasses.dataclass(frozen=True)
-class Request:
-    method: str
-    key: str
-    started: float
-    ended: float
-
-
 class S3Stub(ThreadingHTTPServer):
     """A context manager that serves the bucket at `url`."""
 
@@ -53,10 +45,6 @@ class S3Stub(ThreadingHTTPServer):
         self.requests = collections.Counter()
         #: Total size of all request and response bodies.
         self.bytes = 0
-        #: The requests, except for hedged copies.
-        self.log: list[Request] = []
-        #: How many seconds each request takes. It's applied halfway through.
-        self.delay = 0.0
 
     def __enter__(self):
         threading.Thread(target=self.serve_forever, daemon=True).start()
@@ -70,16 +58,6 @@ class S3Stub(ThreadingHTTPServer):
         with self.lock:
             self.requests.clear()
             self.bytes = 0
-            self.log = []
-
-    def round_trips(self) -> int:
-        """Returns the length of the longest chain of logged requests that don't overlap."""
-        count, free_at = 0, 0.0
-        for request in sorted(self.log, key=lambda request: request.ended):
-            if request.started >= free_at:
-                count += 1
-                free_at = request.ended
-        return count
 
     def add_old_copies(self, model, keys):
         """Copies the object at `model` to all `keys`, with timestamps one second apart that end an hour ago."""
@@ -140,8 +118,6 @@ class Handler(BaseHTTPRequestHandler):
         stub, target = self.server, urlsplit(self.path)
         key = unquote(target.path).removeprefix("/bucket").removeprefix("/")
         received = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        started, delay, log = time.monotonic(), stub.delay, stub.log
-        time.sleep(delay / 2)
         with stub.lock:
             if key:
                 status, headers, body = stub.respond(self.command, key, self.headers, received)
@@ -149,9 +125,6 @@ class Handler(BaseHTTPRequestHandler):
                 status, headers, body = 200, {}, stub.page(dict(parse_qsl(target.query)))
             stub.requests[self.command if key else "LIST"] += 1
             stub.bytes += len(received) + len(body)
-        time.sleep(delay / 2)
-        if "leaselock-hedge" not in self.headers:
-            log.append(Request(self.command if key else "LIST", key, started, time.monotonic()))
 
         # The client disconnects if it no longer needs the response.
         with contextlib.suppress(ConnectionError):
