@@ -1,4 +1,4 @@
-//! [`Settings`]: the configuration of an [`Each`](super::Each), shared by all parts of a worker.
+//! [`Settings`]: the configuration of an [`Each`](super::Each), shared by all parts of a call.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -23,28 +23,20 @@ async fn time_between_starts(calls: usize, concurrency: usize) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn workers_of_one_call_start_together() {
+async fn jobs_of_one_call_start_together() {
     let time = time_between_starts(1, 16).await;
     assert!(time <= 4 * ROUND_TRIP, "{time:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn jobs_with_connections_of_their_own_waste_few_writes() {
-    let fleet = Fleet::new();
-    // The CLI's jobs are separate processes, so every race between them reaches the store.
-    let job = async |number| {
-        let team = fleet.process().await.store.each("job").start_many(files(16), 16);
-        let mut batch = team.expect("is valid").swap_remove(number);
-        while let Some(claim) = batch.next().await.expect("the store works") {
-            fleet.world.clock.pass(SECOND).await;
-            claim.run.finish(&()).await.expect("is held");
-        }
-    };
-    fleet.run(join_all((0..16).map(job))).await;
-
-    let writes: u64 = fleet.connections.borrow().iter().map(|it| it.counts().writes()).sum();
-    println!("{} writes for an item", writes as f64 / 16.0);
-    assert!(writes <= 4 * 16, "{writes}");
+async fn lone_concurrent_call_starts_its_items_in_list_order() {
+    let (fleet, items) = (Fleet::new(), files(100));
+    fleet.run(fleet.call(8, &items, |it| it, |_, _| (SECOND, true))).await;
+    let order: Vec<_> = fleet.attempts.take().into_iter().map(|(item, _)| item).collect();
+    // Claims that are in flight together may be acknowledged in any order.
+    for (started, listed) in order.chunks(8).zip(items.chunks(8)) {
+        assert_eq!(BTreeSet::from_iter(started), BTreeSet::from_iter(listed));
+    }
 }
 
 #[tokio::test(start_paused = true)]
