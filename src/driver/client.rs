@@ -179,7 +179,12 @@ impl Client {
 
     /// Reads the selected records. This includes free locks, since records outlive a release.
     pub(crate) fn list(&self, selection: Selection) -> BoxStream<'static, Result<LockInfo>> {
-        list::records(&self.services, selection)
+        self.reader().selected(selection)
+    }
+
+    /// Returns a reader for the records of one listing.
+    pub(crate) fn reader(&self) -> list::Reader {
+        list::Reader::new(&self.services)
     }
 
     /// Lists the names of the selected records, held or not, without reading the records.

@@ -18,7 +18,7 @@ use leaselock_io::runtime::log_queue;
 use object_store::path::Path;
 use proto::lease::DEFAULT_REQUEST_TIMEOUT;
 use proto::protocol::admission::queue::{ListedTicket, Listing};
-use proto::record::{Record, Ticket};
+use proto::record::{Kind, Record, Ticket};
 use proto::storage::{Read, StoreTimeBounds};
 use proto::types::error::{Error, ErrorKind, Result, shut_down};
 use proto::types::holder::HolderId;
@@ -50,33 +50,53 @@ enum Message<T> {
     End,
 }
 
-/// Reads the selected records. This includes free locks, since records outlive a release.
-pub(super) fn records(
-    services: &Arc<Services>,
-    selection: Selection,
-) -> BoxStream<'static, Result<LockInfo>> {
-    let store = Arc::clone(&services.store);
-    // Once one read has exhausted its retries, the listing is incomplete anyway, so stop retrying.
-    // If every remaining read retried through the outage, a large store would take hours to report
-    // it.
-    let has_given_up = Arc::new(AtomicBool::new(false));
-    let records = listing(services, selection, move |listed| {
-        let store = Arc::clone(&store);
-        let has_given_up = Arc::clone(&has_given_up);
-        async move {
-            let listed = listed?;
-            let on_outage =
-                if has_given_up.load(Ordering::Relaxed) { OnOutage::Fail } else { OnOutage::Retry };
-            let result = read(store, listed.name, listed.object.location, on_outage).await;
-            if result.as_ref().is_err_and(Error::is_transient) {
-                has_given_up.store(true, Ordering::Relaxed);
-            }
-            result
+/// Reads the records of one listing. This includes free locks, since records outlive a release.
+#[derive(Clone)]
+pub(crate) struct Reader {
+    services: Arc<Services>,
+    /// Once one read has exhausted its retries, the listing is incomplete anyway, so we stop
+    /// retrying. If every remaining read retried through the outage, a large store would take hours
+    /// to report it.
+    has_given_up: Arc<AtomicBool>,
+}
+
+impl Reader {
+    pub(super) fn new(services: &Arc<Services>) -> Self {
+        Self { services: Arc::clone(services), has_given_up: Arc::default() }
+    }
+
+    /// Lists the selected records, and reads them.
+    pub(super) fn selected(&self, selection: Selection) -> BoxStream<'static, Result<LockInfo>> {
+        self.read_all(|store| select(store, selection).map_ok(|listed| listed.name).boxed())
+    }
+
+    /// Reads the records of `names`, which the caller has listed.
+    pub(crate) fn named(&self, names: Vec<String>) -> BoxStream<'static, Result<LockInfo>> {
+        self.read_all(|_| stream::iter(names).map(Ok).boxed())
+    }
+
+    fn read_all(
+        &self,
+        names: impl FnOnce(&RecordStore) -> BoxStream<'static, Result<String>> + Send + 'static,
+    ) -> BoxStream<'static, Result<LockInfo>> {
+        let reader = self.clone();
+        let records = listing(&self.services, names, move |name| reader.clone().read_one(name));
+        // Skip records that were deleted after being listed. A later listing wouldn't include them
+        // either.
+        records.try_filter(|info| ready(info.state != LockState::Absent)).boxed()
+    }
+
+    async fn read_one(self, name: Result<String>) -> Result<LockInfo> {
+        let (name, store) = (name?, Arc::clone(&self.services.store));
+        let key = key::key_of(Kind::Lock, &store.prefix, &name)?;
+        let has_given_up = self.has_given_up.load(Ordering::Relaxed);
+        let on_outage = if has_given_up { OnOutage::Fail } else { OnOutage::Retry };
+        let result = read(store, name, key, on_outage).await;
+        if result.as_ref().is_err_and(Error::is_transient) {
+            self.has_given_up.store(true, Ordering::Relaxed);
         }
-    });
-    // Skip records that were deleted after being listed. A later listing wouldn't include them
-    // either.
-    records.try_filter(|info| ready(info.state != LockState::Absent)).boxed()
+        result
+    }
 }
 
 /// Lists the names of the selected records, without reading the records.
@@ -84,7 +104,8 @@ pub(super) fn names(
     services: &Arc<Services>,
     selection: Selection,
 ) -> BoxStream<'static, Result<ListedName>> {
-    listing(services, selection, |listed| ready(listed.map(ListedName::from_listed)))
+    let to_name = |listed: Listed| ready(listed.map(ListedName::from_listed));
+    listing(services, |store| select(store, selection), to_name)
 }
 
 /// Reads one record for display. A corrupt record is reported as unreadable rather than as an
@@ -274,12 +295,11 @@ pub(super) fn stream_from_task<T: Send + 'static, F: Future<Output = ()> + Send 
     stream::poll_fn(move |cx| receiver.poll_recv(cx)).inspect(|_| log_queue::flush()).boxed()
 }
 
-/// Spawns a task that lists the selected records, and returns a stream of them mapped through
-/// `to_item`.
-fn listing<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
+/// Spawns a task that calls `list`, and returns a stream of its output mapped through `to_item`.
+fn listing<L: Send + 'static, T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
     services: &Arc<Services>,
-    selection: Selection,
-    to_item: impl Fn(Listed) -> F + Send + 'static,
+    list: impl FnOnce(&RecordStore) -> BoxStream<'static, L> + Send + 'static,
+    to_item: impl Fn(L) -> F + Send + 'static,
 ) -> BoxStream<'static, Result<T>> {
     let store = Arc::clone(&services.store);
     let closing = services.closing();
@@ -287,7 +307,7 @@ fn listing<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
     // The maximum number of records that are being read or are buffered for the caller.
     let read_ahead = store.concurrent_records();
     let messages = stream_from_task(services, read_ahead, |sender| async move {
-        send_all(select(&store, selection), to_item, sender).await;
+        send_all(list(&store), to_item, sender).await;
     });
 
     // The stream stops at `Message::End`, so this is only reached if the task never sent it.
@@ -326,9 +346,9 @@ fn select(store: &RecordStore, selection: Selection) -> BoxStream<'static, Liste
 }
 
 /// Sends the item for each listed record in order, and then [`Message::End`].
-async fn send_all<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
-    listed: BoxStream<'static, Listed>,
-    to_item: impl Fn(Listed) -> F + Send + 'static,
+async fn send_all<L, T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
+    listed: BoxStream<'static, L>,
+    to_item: impl Fn(L) -> F + Send + 'static,
     sender: mpsc::Sender<Message<T>>,
 ) {
     // Reserve channel capacity before each read. If we waited for capacity afterwards, a slow

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::each::items::{Index, Items};
 use crate::each::settings::Settings;
-use crate::each::survey::done_until;
+use crate::each::summary::done_until;
 
 /// One request in this many may be ours, which adds 5 % to the others.
 const REQUESTS_PER_OWN: u64 = 21;

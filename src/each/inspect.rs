@@ -1,7 +1,6 @@
 //! Read-only views of a batch: its status counts, and a dry run.
 
 use std::collections::{HashMap, HashSet};
-use std::future::ready;
 use std::time::SystemTime;
 
 use futures::{StreamExt, TryStreamExt, stream};
@@ -16,8 +15,10 @@ use crate::each::names::Part;
 use crate::each::record::{BatchRecord, Plan};
 use crate::each::report::{Failure, last_reason};
 use crate::each::settings::{CONCURRENT_READS, Settings};
-use crate::each::survey::{Survey, done_until, read_items};
-use crate::inspect::{EndReason, ListedName, LockInfo, Owner};
+use crate::each::skim::{self, Entry};
+use crate::each::summary::done_until;
+use crate::each::survey::{Survey, read_items};
+use crate::inspect::{EndReason, LockInfo, Owner};
 use crate::output::{self, Output};
 use crate::store::Store;
 
@@ -74,18 +75,26 @@ pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
 
     let Settings { store, prefix, .. } = settings.clone();
     let folder = format!("{prefix}/");
-    let mut keys_with_output = HashSet::new();
-    let names = store.listing(&folder).names().try_filter(|listed| {
-        keys_with_output.extend(listed.name.strip_suffix(output::SUFFIX).map(str::to_owned));
-        ready(listed.name != own_record.name && !listed.name[folder.len()..].contains('/'))
-    });
-    let read = |listed: ListedName| {
-        let lock = store.lock(listed.name);
+    let entries: Vec<_> = store.listing(&folder).names().map_ok(Entry::new).try_collect().await?;
+    let keys_with_output: HashSet<_> =
+        entries.iter().filter_map(|entry| entry.name.strip_suffix(output::SUFFIX)).collect();
+
+    // Any summary will do, because a plain hold doesn't change how a success is counted.
+    let mut is_done = skim::find_done(&store, &own_record, &entries, |_| true).await?;
+    let items = (0..entries.len()).filter(|&place| entries[place].is_item_of(&prefix));
+    // Read the newest record anyway: a listing's times can have more digits than a read's.
+    if let Some(newest) = items.clone().max_by_key(|&place| entries[place].written_at) {
+        is_done[newest] = false;
+    }
+    let mut succeeded = is_done.iter().filter(|&&is_done| is_done).count();
+    let unknown: Vec<_> = items.filter(|&place| !is_done[place]).collect();
+
+    let read = |place: usize| {
+        let lock = store.lock(&entries[place].name);
         async move { lock.inspect().await }
     };
-    let mut records = names.map_ok(read).try_buffer_unordered(CONCURRENT_READS).boxed();
+    let mut records = stream::iter(unknown).map(read).buffer_unordered(CONCURRENT_READS).boxed();
 
-    let mut succeeded = 0;
     let mut expired = 0;
     let mut running = Vec::new();
     let mut failures = Vec::new();
@@ -116,7 +125,7 @@ pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
     }
     drop(records);
 
-    failed_tokens.retain(|key, _| keys_with_output.contains(key));
+    failed_tokens.retain(|key, _| keys_with_output.contains(key.as_str()));
     let mut reads = Vec::new();
     for failure in failures.iter_mut().chain(&mut interrupted) {
         if let Some(&token) = failed_tokens.get(&failure.key) {

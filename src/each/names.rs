@@ -6,7 +6,7 @@
 
 use crate::storage::key::escape::escape;
 
-const BATCH: &str = "=batch";
+pub(super) const BATCH: &str = "=batch";
 
 /// The part of a batch that a record's name refers to. See [`Part::of`].
 #[derive(Clone, Debug, PartialEq, Eq)]

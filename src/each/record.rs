@@ -9,11 +9,13 @@
 
 use proto::record::Payload;
 use proto::types::error::{ErrorKind, Result};
+use proto::types::time::WallTime;
 use serde::{Deserialize, Serialize};
 
 use crate::each::items::Items;
 use crate::each::names::batch_key;
 use crate::each::settings::Settings;
+use crate::each::summary::{self, Summary};
 use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
@@ -43,7 +45,7 @@ pub(super) struct Notes {
     /// The id of a list that a call worked through to the end, but with failed items left to
     /// [retry](super::blame).
     pub(super) list_to_repair: Option<String>,
-    /// The [encoded](super::summary) results of [surveys](super::survey), newest first.
+    /// The [encoded](super::summary) results of [surveys](super::survey).
     #[serde(default)]
     pub(super) summaries: String,
 }
@@ -105,10 +107,16 @@ impl BatchRecord {
         self.settings.store.last_seen(self.lock.name()).unwrap_or_default()
     }
 
-    /// Writes [`Notes::list_to_repair`]. Does nothing if another worker holds the record.
-    pub(super) async fn set_list_to_repair(&self, list_to_repair: Option<String>) -> Result<()> {
+    /// Sets [`Notes::list_to_repair`] and adds `summaries`, in one write. Does nothing if another
+    /// call holds the record.
+    pub(super) async fn write_notes(
+        &self,
+        list_to_repair: Option<String>,
+        summaries: &[Summary],
+    ) -> Result<()> {
         let Some(guard) = self.try_hold().await? else { return Ok(()) };
-        let notes = Notes { list_to_repair, ..Notes::of(&self.last_seen()) };
+        let mut notes = Notes { list_to_repair, ..Notes::of(&self.last_seen()) };
+        notes.add(summaries);
         guard.set_payload(Payload::from_serialize(&notes)?).await?;
         // Ignore a failed release: the lease will expire, and the notes stay readable meanwhile.
         let _ = guard.release().await;
@@ -120,5 +128,30 @@ impl Notes {
     pub(super) fn of(info: &LockInfo) -> Self {
         let stored = info.payload.as_ref().and_then(|payload| payload.deserialize().ok());
         stored.unwrap_or_default()
+    }
+
+    /// Whether [writing](BatchRecord::write_notes) these would tell other calls nothing new.
+    pub(super) fn has(&self, list_to_repair: Option<&str>, summaries: &[Summary]) -> bool {
+        let stored = summary::decode(&self.summaries);
+        self.list_to_repair.as_deref() == list_to_repair
+            && summaries.iter().all(|summary| stored.contains(summary))
+    }
+
+    /// Adds `summaries`. Keeps as many older ones as fit, because calls with other lists may need
+    /// them.
+    pub(super) fn add(&mut self, summaries: &[Summary]) {
+        if summaries.is_empty() {
+            return;
+        }
+        let mut older = summary::decode(&self.summaries);
+        older.retain(|old| summaries.iter().all(|new| new.digest != old.digest));
+        self.summaries = summary::encode(&[summaries, &older].concat());
+    }
+
+    /// Returns the summaries that haven't expired at `now`.
+    pub(super) fn valid_summaries(&self, now: WallTime) -> Vec<Summary> {
+        let mut summaries = summary::decode(&self.summaries);
+        summaries.retain(|summary| !summary.has_expired(now));
+        summaries
     }
 }

@@ -1,15 +1,21 @@
-//! [`Summary`]: records which items in one [segment](super::segments) were done when a worker
-//! read them.
+//! [`Summary`]: records which items in one [segment](super::segments) were done when a call
+//! read or wrote them.
 //!
-//! Summaries are stored in the batch's notes as a single base64 string. Each takes 24 bytes: its
-//! three fields, big-endian. A SHA-256 checksum of all those bytes follows. Without the checksum,
-//! one flipped bit could mark an item as done even though it has never run.
+//! Summaries are stored in the batch's notes as a single base64 string. Each takes 24 bytes: three
+//! fields, big-endian. Then two bytes count the [strict](Summary::is_strict) summaries, which come
+//! first. A SHA-256 checksum of all those bytes follows. Without the checksum, one flipped bit could
+//! mark an item as done even though it has never run.
+//!
+//! Older clients ignore the count, and drop it when they add summaries. So they can use ours, and
+//! none of theirs passes for strict.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use proto::record::Payload;
 use proto::types::time::WallTime;
 use sha2::{Digest, Sha256};
+
+use crate::inspect::{LockInfo, LockState};
 
 /// The number of base64-encoded summaries that fit in a payload, leaving 512 bytes for the checksum
 /// and the other notes.
@@ -26,16 +32,20 @@ pub(super) struct Summary {
     not_done: u64,
     /// The earliest time at which a done item's retention ends.
     expires_at: WallTime,
+    /// Whether the records of the done items are known to have no holder and no waiter. Older
+    /// clients didn't check that.
+    pub(super) is_strict: bool,
 }
 
 impl Summary {
     /// Starts a segment's summary. The caller must call [`on_read`](Self::on_read) for every record
     /// before the summary is valid.
     pub(super) fn new(digest: u64) -> Self {
-        Self { digest, not_done: 0, expires_at: NEVER }
+        Self { digest, not_done: 0, expires_at: NEVER, is_strict: true }
     }
 
-    /// Adds the record at `position` in the segment. `done_until` is `None` if its item isn't done.
+    /// Adds the record at `position` in the segment. `done_until` is `None` if its item isn't done,
+    /// or if the record has a holder or a waiter.
     pub(super) fn on_read(&mut self, position: usize, done_until: Option<WallTime>) {
         match done_until {
             Some(time) => self.expires_at = self.expires_at.min(time),
@@ -52,14 +62,37 @@ impl Summary {
     }
 }
 
+/// Returns the time until which `once` is certain to accept the record's result. Returns `None` if
+/// there is no result, or if it may have expired.
+///
+/// On some stores, a read doesn't report the store's time, so `info.state` can't show that a
+/// retention has ended. We therefore also compare the expiry with `now`. That's safe because `once`
+/// never expires a result until the caller's own clock agrees.
+pub(super) fn done_until(info: &LockInfo, now: WallTime) -> Option<WallTime> {
+    let done = info.done.as_ref()?;
+    // An expired result makes the state `Free`. Don't require `Done`: a plain hold changes the
+    // state but leaves the result valid.
+    if info.state == LockState::Free {
+        return None;
+    }
+    let Some(retention) = done.retention else { return Some(NEVER) };
+
+    let succeeded_at = info.last_success().map_or(done.at, |success| success.ended_at());
+    let expires_at = WallTime::from(succeeded_at + retention);
+    if now < expires_at { Some(expires_at) } else { None }
+}
+
 /// Encodes summaries for the batch's notes. Keeps only the first [`MAX_SUMMARIES`].
 pub(super) fn encode(summaries: &[Summary]) -> String {
+    let (strict, others): (Vec<&Summary>, Vec<_>) =
+        summaries.iter().take(MAX_SUMMARIES).partition(|summary| summary.is_strict);
     let mut bytes = Vec::new();
-    for summary in summaries.iter().take(MAX_SUMMARIES) {
+    for summary in strict.iter().chain(&others) {
         bytes.extend(summary.digest.to_be_bytes());
         bytes.extend(summary.not_done.to_be_bytes());
         bytes.extend(summary.expires_at.micros().to_be_bytes());
     }
+    bytes.extend((strict.len() as u16).to_be_bytes());
     let checksum = Sha256::digest(&bytes);
     bytes.extend(checksum);
     STANDARD.encode(bytes)
@@ -73,13 +106,15 @@ pub(super) fn decode(text: &str) -> Vec<Summary> {
         return Vec::new();
     }
 
-    let (fields, _) = body.as_chunks::<8>();
-    let summary = |fields: &[[u8; 8]; 3]| Summary {
+    let (fields, count) = body.as_chunks::<8>();
+    let strict = usize::from(count.try_into().map_or(0, u16::from_be_bytes));
+    let summary = |(number, fields): (usize, &[[u8; 8]; 3])| Summary {
         digest: u64::from_be_bytes(fields[0]),
         not_done: u64::from_be_bytes(fields[1]),
         expires_at: WallTime::from_micros(i64::from_be_bytes(fields[2])),
+        is_strict: number < strict,
     };
-    fields.as_chunks().0.iter().map(summary).collect()
+    fields.as_chunks().0.iter().enumerate().map(summary).collect()
 }
 
 /// Returns the mask for the record at `position`. In a segment with more than 64 records, several
@@ -130,6 +165,13 @@ mod tests {
             assert!(Payload::from_serialize(&notes).is_ok(), "{count}");
             assert_eq!(decode(&notes.summaries), all[..count.min(MAX_SUMMARIES)]);
         }
+    }
+
+    #[test]
+    fn only_strict_summaries_are_decoded_as_strict() {
+        let mut all = summaries(3);
+        all[0].is_strict = false;
+        assert_eq!(decode(&encode(&all)), [all[1], all[2], all[0]]);
     }
 
     #[test]

@@ -241,9 +241,13 @@ pub(crate) enum Command {
     /// is running. AGE is how long the holder has had the lock. LEFT is how long its lease will
     /// last without a renewal.
     ///
-    /// `ls` sends one request per name, even for free locks, so in a large store use a PREFIX,
-    /// --since or --names. If there are more than 500 names to read, rows are printed as they
-    /// arrive and are only partly sorted.
+    /// `ls` reads each lock and key, even a free one, so in a large store use a PREFIX, --since or
+    /// --names. If there are more than 500 names to read, rows are printed as they arrive and are
+    /// only partly sorted.
+    ///
+    /// Most finished items of a large `each` batch need no read, unless an option asks for their
+    /// rows. Without options, `ls` also skips a batch's items that are over 25 hours old, and says
+    /// how many. They may include a failed or crashed item, which `show BATCH` names.
     #[command(after_help = help::short!("ls"), after_long_help = help::long!("ls"))]
     Ls(LsArgs),
     /// Show one lock: its holders, waiters, payload and history
@@ -251,7 +255,7 @@ pub(crate) enum Command {
     /// For a `run --once` key, this also shows the result, the failed attempts and the period.
     ///
     /// For an `each` prefix, it counts the items that succeeded and lists those that are running or
-    /// have failed. This takes one read per key directly under the prefix.
+    /// have failed. This lists the prefix, and reads each key that isn't known to be done.
     ///
     /// For a folder, it lists up to 100 batches and keys below it, with their last errors.
     #[command(after_help = help::short!("show"), after_long_help = help::long!("show"))]

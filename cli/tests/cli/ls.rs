@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::ops::RangeInclusive;
 use std::os::fd::OwnedFd;
 use std::process::{Child, Stdio};
 use std::thread;
@@ -201,4 +202,65 @@ fn since_lists_what_was_used_lately_even_if_it_is_idle() {
 
     let none = stderr(&sandbox.output(&["ls", "--since", "1d", "old"]));
     assert!(none.contains("no locks were used within 1day with the prefix \"old\""), "{none}");
+}
+
+/// Runs the numbers in `items` as the batch `prefix`. Only 13 fails.
+fn run_batch(sandbox: &Sandbox, prefix: &str, items: RangeInclusive<u32>) {
+    let script = r#"seq "$2" "$3" | "$0" each -j2 --max-attempts 1 "$1" -- test {} != 13"#;
+    let (first, last) = (items.start().to_string(), items.end().to_string());
+    let leaselock = env!("CARGO_BIN_EXE_leaselock");
+    let arguments = ["run", "runner", "--", "sh", "-c", script, leaselock, prefix, &first, &last];
+    assert_code(&sandbox.output(&arguments), if items.contains(&13) { 123 } else { 0 });
+}
+
+#[test]
+fn summaries_of_a_batch_change_no_output() {
+    let sandbox = Sandbox::new();
+    // The second call summarises the segment with the failed item too.
+    run_batch(&sandbox, "job", 1..=60);
+    run_batch(&sandbox, "job", 1..=60);
+    assert_code(&sandbox.output(&["run", "job/7", "--", "true"]), 0);
+    let outputs = || {
+        let options: [&[&str]; 8] = [
+            &[],
+            &["--json"],
+            &["--failed", "--names"],
+            &["--failed", "--names", "--all"],
+            &["--failed", "--json"],
+            &["--once", "--json"],
+            &["--all", "--json", "job/5"],
+            &["--since", "1h", "--json", "job/5"],
+        ];
+        let mut outputs: Vec<_> = options.map(|it| sandbox.output(&[&["ls"], it].concat())).into();
+        outputs.push(sandbox.output(&["show", "--json", "job"]));
+        outputs
+    };
+    let with_summaries = outputs();
+    let notes = stderr(&with_summaries[0]);
+    assert!(notes.contains("1 free lock, 59 --once keys, 1 failed key"), "{notes}");
+    assert!(stderr(&with_summaries[2]).contains("60 keys: 1 failed, 59 succeeded"));
+
+    let record = sandbox.record("job/=batch");
+    let text = record.text();
+    assert!(text.contains(r#""summaries":""#) && !text.contains(r#""summaries":"""#), "{text}");
+    record.write(text.replace("summaries", "other"));
+    assert_eq!(outputs(), with_summaries);
+}
+
+#[test]
+fn only_plain_ls_skips_the_old_items_of_a_batch() {
+    let sandbox = Sandbox::new();
+    run_batch(&sandbox, "job", 11..=14);
+    for name in ["job/11", "job/12", "job/13", "runner"] {
+        backdate(&sandbox, name);
+    }
+
+    let notes = stderr(&sandbox.output(&["ls"]));
+    assert!(notes.contains("not shown: 1 free lock, 1 --once key (add --all)"), "{notes}");
+    assert!(notes.contains("not read: 3 batch items over 25 hours old"), "{notes}");
+    assert_eq!(listed(&sandbox, &["--failed"]), ["job/13"]);
+    for option in ["--all", "--once", "--failed"] {
+        let output = sandbox.output(&["ls", option]);
+        assert!(stdout(&output).contains("job/13") && !stderr(&output).contains("not read"));
+    }
 }

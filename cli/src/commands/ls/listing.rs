@@ -1,19 +1,20 @@
 //! Reads the records for `ls`, and decides which ones to show.
 //!
-//! Each record costs one read, so a listing can be slow, and we show a spinner while it runs. A
-//! failed read doesn't end the listing: when something is wrong, the operator needs the remaining
-//! records more than ever.
+//! Each record costs one read, except for the items of a batch that [`each::skim`] lets us skip. So
+//! a listing can be slow, and we show a spinner while it runs. A failed read doesn't end the
+//! listing: when something is wrong, the operator needs the remaining records more than ever.
 //!
 //! A record is *idle* if it has no holders or waiters. Records stay until they're pruned, so there
 //! may be an idle one for every user or payment. These would bury the few that matter, so the table
 //! only counts them. `--json` includes every lock, because programs can do their own filtering.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use futures::StreamExt;
 use futures::stream::{BoxStream, Fuse};
+use futures::{StreamExt, TryStreamExt};
 use leaselock::Store;
-use leaselock::each::Part;
+use leaselock::each::{self, Part, Skimmed};
 use leaselock::inspect::{Kind, LockInfo, LockState};
 
 use super::table::Row;
@@ -30,6 +31,9 @@ use crate::output::{format, summary, times};
 const RECORDS_PER_BATCH: usize = 500;
 /// After this many reads, we suggest faster alternatives.
 const MANY_RECORDS: u64 = 10_000;
+/// Plain `ls` skips a batch's records that are older than this. A TTL is at most 24 hours, so their
+/// runs have all ended.
+const MAX_ITEM_AGE: Duration = Duration::from_hours(25);
 
 /// Returns a listing of the records selected by PREFIX and `--since`.
 pub(super) fn selection(args: &LsArgs, store: &Store) -> leaselock::Listing {
@@ -40,13 +44,28 @@ pub(super) fn selection(args: &LsArgs, store: &Store) -> leaselock::Listing {
     listing
 }
 
+/// Returns the records that the options may show.
+fn records(args: &LsArgs, store: &Store) -> BoxStream<'static, leaselock::Result<Skimmed>> {
+    if args.since.is_some() || ((args.all || args.once) && !args.failed) {
+        let records = selection(args, store).records();
+        return records.map_ok(|info| Skimmed::Record(Box::new(info))).boxed();
+    }
+    // `--failed` asks for old failures too, and `--json` has no note to say that we skipped any.
+    let is_plain = !args.failed && !args.json;
+    each::skim(store, &args.prefix, is_plain.then_some(MAX_ITEM_AGE))
+}
+
 /// A single pass over the records.
 pub(super) struct Listing<'a> {
     args: &'a LsArgs,
     store: &'a Store,
-    records: Fuse<BoxStream<'a, leaselock::Result<LockInfo>>>,
+    records: Fuse<BoxStream<'a, leaselock::Result<Skimmed>>>,
+    /// Whether the store has listed any record.
+    has_listed: bool,
     /// How many records we've read, including those not shown.
     records_read: u64,
+    /// How many items of batches we've skipped because of [`MAX_ITEM_AGE`].
+    old_items: usize,
     hidden: Hidden,
     last_folder: Option<Folder>,
     /// How many `--once` keys we've read, by state name.
@@ -70,8 +89,10 @@ impl<'a> Listing<'a> {
         Self {
             args,
             store,
-            records: selection(args, store).records().boxed().fuse(),
+            records: records(args, store).fuse(),
+            has_listed: false,
             records_read: 0,
+            old_items: 0,
             hidden: Hidden::default(),
             last_folder: None,
             keys_by_state: BTreeMap::new(),
@@ -128,11 +149,14 @@ impl<'a> Listing<'a> {
     /// Returns the next record that was read successfully, or `None` at the end.
     async fn next_record(&mut self) -> Option<LockInfo> {
         loop {
-            match self.progress.during(self.records.next()).await? {
-                Ok(info) => {
+            let next = self.progress.during(self.records.next()).await?;
+            self.has_listed |= next.is_ok();
+            match next {
+                Ok(Skimmed::Record(info)) => {
                     self.on_record_read();
-                    return Some(info);
+                    return Some(*info);
                 }
+                Ok(Skimmed::Unread { done, old }) => self.on_items_skipped(done, old),
                 Err(error) => self.on_error(CliError::from(error)),
             }
         }
@@ -147,6 +171,16 @@ impl<'a> Listing<'a> {
                 "over {MANY_RECORDS} records to read: --since 1d and --names are faster, and \
                  `leaselock prune` removes old records"
             ));
+        }
+    }
+
+    /// Counts the `done` items as [`show_or_count`](Self::show_or_count) would have.
+    fn on_items_skipped(&mut self, done: usize, old: usize) {
+        self.old_items += old;
+        if !self.args.failed {
+            self.hidden.keys += done;
+        } else if done > 0 {
+            *self.keys_by_state.entry(summary::state_word(LockState::Done)).or_default() += done;
         }
     }
 
@@ -192,11 +226,17 @@ impl<'a> Listing<'a> {
         if !self.has_found && self.last_error.is_none() {
             let is_about_keys = self.args.once || self.args.failed;
             let is_empty =
-                if is_about_keys { self.keys_by_state.is_empty() } else { self.records_read == 0 };
+                if is_about_keys { self.keys_by_state.is_empty() } else { !self.has_listed };
             notes.push(nothing_found(self.args, self.store, is_empty));
         }
         if let Some(hidden) = self.hidden.describe() {
             notes.push(format!("not shown: {hidden} (add --all)"));
+        }
+        if self.old_items > 0 {
+            let items = format::counted(self.old_items, "batch item", "batch items");
+            notes.push(format!(
+                "not read: {items} over 25 hours old (use `leaselock show BATCH`, or add --all)"
+            ));
         }
         notes.extend(self.totals());
         notes

@@ -1,8 +1,8 @@
 //! `leaselock ls`: lists the locks and `--once` keys that are in use.
 //!
-//! A store may have millions of records, so we never keep them all in memory. `--json` and
-//! `--names` print each result as it arrives. The table needs its rows up front to sort them and
-//! size its columns, so it's printed in batches. Most stores fit in a single batch.
+//! A store may have millions of records, so we keep at most one `each` batch's names in memory.
+//! `--json` and `--names` print each result as it arrives. The table needs its rows up front to
+//! sort them and size its columns, so it's printed in batches. Most stores fit in a single batch.
 
 mod listing;
 mod names;

@@ -10,7 +10,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "survey-believes-expired-result",
         mistake: "items never run again after their retention if responses have no date",
         caught_by: Rust("it", "primitives::each::items_run_again_after_their_retention"),
-        edits: &[replace("src/each/survey.rs", "now < expires_at", "true")],
+        edits: &[replace("src/each/summary.rs", "now < expires_at", "true")],
     },
     Mutant {
         name: "survey-ignores-retention",
@@ -19,14 +19,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "it",
             "primitives::each::rerun::surveyed_items_run_again_after_their_own_retention",
         ),
-        edits: &[replace("src/each/survey.rs", "summary.has_expired(now)", "false")],
+        edits: &[replace("src/each/record.rs", "summary.has_expired(now)", "false")],
     },
     Mutant {
         name: "survey-ignores-versions",
         mistake: "a forgotten item is skipped although the listing is current",
         caught_by: SimulationOfEach,
         edits: &[replace(
-            "src/each/lister.rs",
+            "src/each/survey.rs",
             "ListedRecord::new(index, &name, &etag, last_modified)",
             r#"ListedRecord::new(index, &name, "", None)"#,
         )],
@@ -35,7 +35,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "survey-skips-failed-items",
         mistake: "all items of an unchanged segment count as done, also those that have never succeeded",
         caught_by: SimulationOfEach,
-        edits: &[replace("src/each/survey.rs", "summary.is_done(position)", "true")],
+        edits: &[replace("src/each/segments.rs", "summary.is_done(position)", "true")],
     },
     Mutant {
         name: "survey-believes-stale-read",
@@ -53,7 +53,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "it",
             "primitives::each::rerun::forgotten_item_runs_again_if_listings_have_no_versions",
         ),
-        edits: &[replace("src/each/lister.rs", "!etag.is_empty()", "true")],
+        edits: &[replace("src/each/survey.rs", "!etag.is_empty()", "true")],
     },
     Mutant {
         name: "survey-shares-without-listing",
@@ -69,6 +69,33 @@ pub(super) const MUTANTS: &[Mutant] = &[
             let writes = vec![Some(ListedWrite::MIN); self.items.len()];
             return Ok(ListOutcome::Complete { writes, names: 0 });"#,
         )],
+    },
+    Mutant {
+        name: "conclusion-ignores-versions",
+        mistake: "an item that is forgotten before a call's last listing is skipped for good",
+        caught_by: Rust(
+            "it",
+            "primitives::each::summaries::memory::item_that_is_forgotten_before_the_last_listing_runs_again",
+        ),
+        edits: &[replace("src/each/successes.rs", "success.etag != hash(etag)", "false")],
+    },
+    Mutant {
+        name: "survey-hides-holder",
+        mistake: "`ls` misses a plain hold on a done item",
+        caught_by: Rust(
+            "it",
+            "primitives::each::summaries::survey_does_not_hide_a_holder_that_never_writes_again",
+        ),
+        edits: &[replace("src/each/survey.rs", "if «is_idle» {", "true")],
+    },
+    Mutant {
+        name: "ls-trusts-older-summaries",
+        mistake: "`ls` misses a holder that an older client's summary calls done",
+        caught_by: Rust(
+            "it",
+            "primitives::each::summaries::summaries_of_an_older_client_serve_all_but_skim",
+        ),
+        edits: &[replace("src/each/skim.rs", "|summary| «summary.is_strict»", "true")],
     },
     Mutant {
         name: "survey-lists-after-other-shard",
