@@ -148,16 +148,69 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "team-takes-failure-for-success",
-        mistake: "a job counts an item as done because a teammate has tried it",
+        name: "early-claim-waits-for-ever",
+        mistake: "a slow success uses up the time of the next item",
         caught_by: Rust(
             "it",
-            "primitives::each::speed::failed_items_are_retried_without_reading_them_in_turn",
+            "primitives::each::early_claim::slow_success_delays_the_next_work_and_uses_up_none_of_its_time",
         ),
         edits: &[replace(
-            "src/each/batch.rs",
-            "team.was_done_earlier(index as usize)",
-            "team.has_failed(index as usize)",
+            "src/each/early_claim.rs",
+            "LONGEST_WAIT.min(max_hold / MAX_HOLD_DIVISOR)",
+            "LONGEST_WAIT.max(max_hold / MAX_HOLD_DIVISOR * 1000)",
+        )],
+    },
+    Mutant {
+        name: "early-claim-is-charged",
+        mistake: "an item that was claimed early loses an attempt although its work never began",
+        caught_by: Rust(
+            "it",
+            "primitives::each::early_claim::call_that_is_dropped_at_any_moment_charges_only_an_item_that_has_begun",
+        ),
+        edits: &[replace(
+            "src/each/call.rs",
+            "self.index, «run.release_unused()»",
+            "run.fail(String::new())",
+        )],
+    },
+    Mutant {
+        name: "early-claim-starts-after-halt",
+        mistake: "an item starts after the call has reached its failure limit",
+        caught_by: Rust(
+            "it",
+            "primitives::each::early_claim::call_that_halts_has_released_its_claims_when_it_returns",
+        ),
+        edits: &[replace("src/each/call.rs", "«!must_halt» && run.guard()", "(must_halt || true)")],
+    },
+    Mutant {
+        name: "start-claims-early",
+        mistake: "a caller that stops between items leaves a claim on the next one",
+        caught_by: Rust(
+            "it",
+            "primitives::each::speed::stopping_between_items_leaves_the_next_one_untouched",
+        ),
+        edits: &[replace("src/each/mod.rs", "items, 1), «false»)", "true")],
+    },
+    Mutant {
+        name: "polling-has-no-cap",
+        mistake: "the reads of idle calls grow with the square of the fleet",
+        caught_by: Rust(
+            "it",
+            "primitives::each::scenes::idle_calls_poll_many_items_slowly_and_from_different_starts",
+        ),
+        edits: &[replace("src/each/pace.rs", "open.clamp(1, «MOST_PER_PASS»)", "usize::MAX")],
+    },
+    Mutant {
+        name: "broken-call-uses-up-items",
+        mistake: "a call that breaks after one success uses up the items that a busy, healthy call would finish",
+        caught_by: Rust(
+            "it",
+            "primitives::each::blame::call_that_breaks_after_a_success_uses_up_no_item_beside_a_long_one",
+        ),
+        edits: &[replace(
+            "src/each/blame.rs",
+            "attempts > u32::from(own_attempts)",
+            "attempts > 0",
         )],
     },
     Mutant {
@@ -175,18 +228,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace(
             "src/each/blame.rs",
-            "is_last && history.has_crashed && self.has_teammates",
+            "is_last && has_crashed && self.is_concurrent",
             "false",
         )],
-    },
-    Mutant {
-        name: "repeated-item-counts-twice",
-        mistake: "a call that has halted reports success, because a forgotten item ran twice",
-        caught_by: Rust(
-            "it",
-            "primitives::each::blame::item_that_succeeds_twice_does_not_make_up_for_a_failure",
-        ),
-        edits: &[replace("src/each/batch.rs", "team.count_success(index as usize)", "true")],
     },
     Mutant {
         name: "progress-costs-too-much",
@@ -207,7 +251,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "lost-item-handed-out",
         mistake: "a worker begins an item whose lease was lost during a slow start",
         caught_by: Rust("it", "primitives::each::slow_start_hands_out_no_lost_lease"),
-        edits: &[replace("src/each/batch.rs", "run.guard().check()", "Ok::<(), Error>(())")],
+        edits: &[
+            replace("src/each/call.rs", "run.guard().check()", "Ok::<(), Error>(())"),
+            replace("src/each/call.rs", "&& «run.guard().is_held()»", "true"),
+        ],
     },
     // Reintroduces the bug fixed in 99f67c7c.
     Mutant {
