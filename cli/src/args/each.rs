@@ -29,9 +29,11 @@ pub(crate) struct EachArgs {
     /// Give up on an item after N attempts across calls
     ///
     /// Every attempt that fails, crashes or is interrupted counts, on any host. A worker whose own
-    /// attempts are failing leaves an item's last attempt to other workers. With several jobs, a
-    /// crashed item's last attempt runs alone, so it waits until no other item of this call is
-    /// running. Without --no-wait, it also waits for the items that other calls are running.
+    /// attempts are failing leaves an item's last attempt to other workers. While one of them is
+    /// running an item, that attempt can wait for 10 minutes or more.
+    ///
+    /// With several jobs, a crashed item's last attempt runs alone, so it waits until no other item
+    /// of this call is running. Without --no-wait, it also waits for other calls' items.
     ///
     /// Without a limit, every call whose other items succeed tries a failed item. After that, the
     /// item is left for a later call.
