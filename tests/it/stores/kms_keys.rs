@@ -131,6 +131,20 @@ async fn only_an_option_that_names_a_key_replaces_it() {
 
 #[tokio::test]
 #[ignore = "needs an emulator"]
+async fn option_that_names_a_key_encrypts_new_objects_without_a_type() {
+    let bucket = Encrypted::open(Backend::Ministack, "&aws_sse_kms_key_id=ours", &[]).await;
+
+    bucket.store.objects().put_new("other", "[]").await.expect("creates");
+
+    let expected = [(TYPE, "aws:kms"), (KEY, "ours")];
+    assert_eq!(
+        bucket.writes_of("other"),
+        [expected.map(|(name, value)| (name.into(), value.into()))]
+    );
+}
+
+#[tokio::test]
+#[ignore = "needs an emulator"]
 async fn object_keeps_both_layers_of_encryption() {
     let dsse = [(TYPE, "aws:kms:dsse"), (KEY, "theirs")];
     let bucket = Encrypted::open(Backend::Ministack, "", &dsse).await;

@@ -108,7 +108,13 @@ pub fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     }
 
     // We only delete one object at a time, and not every server supports bulk deletes.
-    let builder = configured_builder!(AmazonS3Builder, settings).with_disable_bulk_delete(true);
+    let mut builder = configured_builder!(AmazonS3Builder, settings).with_disable_bulk_delete(true);
+    // `object_store` would ignore a key without a type, and use the bucket's default encryption.
+    if let Some(key) = settings.get("aws_sse_kms_key_id")
+        && !settings.contains("aws_server_side_encryption")
+    {
+        builder = builder.with_sse_kms_encryption(key);
+    }
     let preferences = host_preferences(&settings, &profile);
     let (builder, address) = location::locate(url, builder, &settings, preferences)?;
     location::check_plugin_endpoint(url, &address, &settings, &profile)?;

@@ -67,7 +67,6 @@ where
     P: CredentialProvider<Credential = object_store::aws::AwsCredential>,
 {
     async fn add_key(&self, write: &mut HttpRequest, key: &HeaderMap) -> Result<()> {
-        let option = |name: &str| self.builder.get_config_value(&name.parse().ok()?);
         let headers = write.headers_mut();
 
         // In the first two cases, the store's options have chosen the key. The third is a directory
@@ -80,10 +79,6 @@ where
         // The options' other headers win too, except for the type that can't have a key.
         if headers.get(AMAZON_TYPE).is_some_and(|kind| kind == "AES256") {
             headers.remove(AMAZON_TYPE);
-        }
-        // `object_store` sends this option only if another one names the type.
-        if let Some(named) = option("aws_sse_kms_key_id").and_then(|it| it.try_into().ok()) {
-            headers.insert(AMAZON_KEY, named);
         }
         for name in AMAZON {
             if let Some(value) = key.get(name) {
@@ -100,7 +95,8 @@ where
             hex.as_bytes().chunks(2).map(byte).collect()
         });
         let credential = self.credentials.get_credential().await?;
-        let region = option("aws_region").unwrap_or_else(|| "us-east-1".to_owned());
+        let region = self.builder.get_config_value(&object_store::aws::AmazonS3ConfigKey::Region);
+        let region = region.unwrap_or_else(|| "us-east-1".to_owned());
         object_store::aws::AwsAuthorizer::new(&credential, "s3", &region)
             .with_sign_payload(digest.is_some())
             .try_authorize(write, digest.as_deref())
