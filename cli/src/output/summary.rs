@@ -2,7 +2,7 @@
 
 use leaselock::each::shorten;
 use leaselock::inspect::{
-    EndReason, Kind, LockInfo, LockState, Mode, Owner, WaiterInfo, this_host,
+    EndReason, Kind, LockInfo, LockState, Mode, Owner, PastHolder, WaiterInfo, this_host,
 };
 use leaselock::quorum::QuorumInfo;
 
@@ -117,12 +117,17 @@ pub(crate) fn slow_store(names: &str) -> String {
 pub(crate) fn failed_attempts(info: &LockInfo) -> String {
     let count = counted(info.attempts as usize, "failed attempt", "failed attempts");
     let Some(last) = info.last_failure() else { return count };
-    let why = match (&last.ended, &last.reason) {
+    format!("{count} (last: {})", why_ended(last))
+}
+
+/// Formats how a hold ended, such as `exit 3` or `expired`.
+pub(crate) fn why_ended(hold: &PastHolder) -> String {
+    let why = match (&hold.ended, &hold.reason) {
         (EndReason::Failed, Some(reason)) => reason.clone(),
         (ended, Some(reason)) => format!("{ended}, {reason}"),
         (ended, None) => ended.to_string(),
     };
-    format!("{count} (last: {})", printable(&why))
+    printable(&why)
 }
 
 /// Like [`lock_summary`], but for a lock on several stores.

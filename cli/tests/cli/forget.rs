@@ -129,6 +129,10 @@ fn unreadable_record_or_unmatched_name_changes_nothing() {
     let hint = "`leaselock forget 'night/stage/b c' job`";
     assert!(stderr(&output).contains(hint), "{output:?}");
 
+    // Without the folder, the job's next run would skip every step.
+    let output = sh(&sandbox, "ll forget --max-keys 9 night job", 1);
+    assert!(stderr(&output).contains("`leaselock forget night/ job`"), "{output:?}");
+
     sandbox.record("night/broken").write("{");
     sh(&sandbox, "ll forget --max-keys 9 night/ job", 78);
     assert_eq!(left(&sandbox, "job night/publish night/stage"), NIGHT);
@@ -159,6 +163,47 @@ fn running_work_changes_nothing_but_a_crash_or_a_pause_is_no_obstacle() {
 }
 
 #[test]
+fn job_that_is_run_by_hand_counts_as_running() {
+    let sandbox = night();
+    let arguments = ["run", "job", "--", "sh", "-c", "echo > ready; exec sleep 1000"];
+    let _running = Running::start(&mut sandbox.leaselock(&arguments));
+    line_of(&sandbox.file("ready"));
+    sh(&sandbox, "ll forget --max-keys 9 night/ job", 75);
+    assert_eq!(left(&sandbox, "night/"), NIGHT[1..]);
+}
+
+#[test]
+fn crashed_last_attempt_is_repaired_as_the_message_says() {
+    let sandbox = Sandbox::new();
+    let options = ["run", "--once", "--max-attempts", "1", "--ttl", SHORT_TTL_ARG, "a/b", "--"];
+    let arguments = [&options[..], &["sh", "-c", "echo > ready; exec sleep 1000"]].concat();
+    let running = Running::start(&mut sandbox.leaselock(&arguments));
+    line_of(&sandbox.file("ready"));
+    running.kill_with_watchdog();
+    wait_until("the expiry", || sandbox.state("a/b") == "expired");
+
+    assert!(stdout(&sh(&sandbox, "ll forget --max-keys 1 a/", 0)).contains("`break`"));
+    sh(&sandbox, "ll break --force a/b; ll forget --max-keys 1 a/", 0);
+    sh(&sandbox, "ll run --once --max-attempts 1 a/b -- sh -c 'exit 7'", 7);
+}
+
+#[test]
+fn cursor_is_printed_by_a_dry_run_and_for_a_job_that_is_already_forgotten() {
+    let sandbox = Sandbox::new();
+    let job = "ll run --once-per 1s job -- sh -c 'echo 100 >\"$LEASELOCK_CURSOR_FILE\"'";
+    wait_until("a second period", || {
+        sh(&sandbox, job, 0);
+        sandbox.show("job")["cursor"] == "100"
+    });
+    let dry_run = sh(&sandbox, "ll forget --dry-run job", 0);
+    assert_eq!(stdout(&dry_run), "job\n");
+    let again = sh(&sandbox, "ll -q forget --force job; ll forget --force job", 1);
+    for output in [dry_run, again] {
+        assert!(stderr(&output).contains("the cursor \"100\""), "{output:?}");
+    }
+}
+
+#[test]
 fn user_types_the_number_and_later_runs_are_spared() {
     let sandbox = night();
     let rerun = "ll forget --force night/publish; ll run --once night/publish -- true";
@@ -183,6 +228,12 @@ fn kept_output_is_erased_with_its_folder() {
     assert!(sandbox.show("a/b")["output"].is_string());
     sh(&sandbox, "ll forget --max-keys 1 a/", 0);
     assert_eq!(sandbox.show("a/b")["output"], Value::Null);
+
+    sh(&sandbox, "ll run --keep-stderr a/lock -- sh -c 'echo secret >&2; exit 3'", 3);
+    let shown = stdout(&sandbox.output(&["show", "a/"]));
+    assert!(shown.contains("exit 3 | secret"), "{shown}");
+    sh(&sandbox, "ll forget --force a/b a/lock", 0);
+    assert_eq!(sandbox.show("a/lock")["output"], Value::Null);
 }
 
 #[test]
@@ -212,6 +263,7 @@ fn folder_shows_its_steps_in_the_order_that_they_began() {
         assert_eq!(shown["steps"], Value::from(names.map(|name| sandbox.show(name))));
     }
     assert_eq!(sandbox.state("night"), "absent");
+    assert_eq!(sandbox.show("tomorrow/")["steps"], Value::Array(Vec::new()));
     Schema::read().check("folder", &sandbox.show("night/"));
 
     let text = stdout(&sandbox.output(&["show", "night"]));

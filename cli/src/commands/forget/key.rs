@@ -46,15 +46,13 @@ pub(super) async fn forget(
         Err(error) if error.kind() == ErrorKind::NotHeld => {
             // Ignore a failed read, so that it doesn't mask the original error.
             let info = once.try_inspect().await.unwrap_or_default();
-            // The key may be a plain lock, whose kept output is the only thing to forget.
-            let may_have_output = info.run().is_none() && info.last_failure().is_some();
-            if args.force && may_have_output && store.output(once.key()).erase().await? {
+            if args.force && has_only_output(&info) && store.output(once.key()).erase().await? {
                 if !global.quiet {
                     stdout::print(&format!("{}: its kept output is erased", once.key()))?;
                 }
                 return Ok(0);
             }
-            return Err(CliError::from(error).hint(hint_without_success(&info)));
+            return Err(nothing_to_forget(error.into(), &info));
         }
         Err(error) => return Err(error.into()),
     };
@@ -91,6 +89,11 @@ pub(super) fn token_to_expect(info: &LockInfo) -> Option<FencingToken> {
         None if info.attempts > 0 => info.last_failure().map(|hold| hold.token).or(info.token),
         None => info.period.as_ref().and(info.token),
     }
+}
+
+/// Whether kept output is all that there may be to forget, as for a plain lock that has failed.
+pub(super) fn has_only_output(info: &LockInfo) -> bool {
+    info.run().is_none() && token_to_expect(info).is_none() && info.last_failure().is_some()
 }
 
 /// Describes what a scheduled job's next run receives once the job is forgotten. `info` is its
@@ -158,7 +161,7 @@ fn confirm(info: &LockInfo) -> Result<Option<FencingToken>, CliError> {
             _ => format!("it is {}", info.state),
         };
         let message = format!("{} has no success to forget: {why}", info.name);
-        return Err(CliError::new(code, message).hint(hint_without_success(info)));
+        return Err(nothing_to_forget(CliError::new(code, message), info));
     };
 
     let mut lines = show::lines(info);
@@ -175,6 +178,15 @@ fn confirm(info: &LockInfo) -> Result<Option<FencingToken>, CliError> {
         "The next caller will restart the current period.\nForget this period?"
     };
     Ok(question::ask(&lines, question)?.then_some(token))
+}
+
+/// Adds a hint to `error`, and the cursor if the key is a job that was already forgotten.
+fn nothing_to_forget(error: CliError, info: &LockInfo) -> CliError {
+    let error = error.hint(hint_without_success(info));
+    match next_run(info, info.cursor.as_deref()) {
+        Some(line) if info.period.is_none() => error.detail(&line),
+        _ => error,
+    }
 }
 
 /// Suggests what the operator can do about a key that has no success to forget.

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use leaselock::each::Part;
-use leaselock::inspect::{LockInfo, LockState};
+use leaselock::inspect::{Kind, LockInfo, LockState};
 use leaselock::once::Forget;
 use leaselock::text::quoted;
 use leaselock::{ErrorKind, FencingToken, Store};
@@ -55,7 +55,7 @@ pub(super) async fn forget(
     let progress = ReadProgress::new(store, "records", global.quiet);
     let found = progress.until(Found::read(store, names, &BTreeSet::new())).await?;
     if !found.unmatched.is_empty() {
-        return Err(no_match(args, &found.unmatched));
+        return Err(no_match(store, args, &found.unmatched).await);
     }
     for info in found.records.values() {
         check_record(store, names, info)?;
@@ -71,6 +71,9 @@ pub(super) async fn forget(
     if args.dry_run {
         for (info, _) in &targets {
             stdout::print_exact(&info.name)?;
+        }
+        if !global.quiet {
+            found.next_runs().for_each(|line| format::print_status(&line));
         }
         return Ok(0);
     }
@@ -93,6 +96,10 @@ pub(super) async fn forget(
         outcome.map_err(|error| error.detail(&format!("forgot {} of {count}", done.get())))?;
     }
 
+    // A plain lock isn't a key to forget, but its kept output may contain a secret.
+    for info in found.records.values().filter(|it| args.force && key::has_only_output(it)) {
+        key::erase_output(store, &info.name).await;
+    }
     if !global.quiet {
         found.print_outcome(&count)?;
     }
@@ -170,7 +177,7 @@ impl Found {
         self.check_for_new_runs(store, names, &forgotten).await
     }
 
-    /// Fails if any key that isn't in `skipped` has started a run since we read it.
+    /// Fails if any key that isn't in `skipped` has been acquired since we read it.
     ///
     /// A forgotten job has no period, and a new one had no record, so this can't be limited to the
     /// jobs that we know.
@@ -181,9 +188,10 @@ impl Found {
         skipped: &BTreeSet<&str>,
     ) -> Result<(), CliError> {
         for (name, info) in Self::read(store, names, skipped).await?.records {
-            let past = info.history.iter().filter(|hold| hold.is_run).map(|hold| hold.token);
-            let latest = past.chain(info.run().map(|run| run.token)).max();
-            if latest > self.records.get(&name).and_then(|before| before.token) {
+            let past = info.history.iter().map(|hold| hold.token);
+            let latest = past.chain(info.holders.iter().map(|holder| holder.token)).max();
+            let before = self.records.get(&name).and_then(|before| before.token);
+            if info.kind == Some(Kind::Once) && latest > before {
                 return Err(conflict(&name));
             }
         }
@@ -219,22 +227,24 @@ impl Found {
         lines
     }
 
+    /// Describes what each scheduled job's next run receives.
+    fn next_runs(&self) -> impl Iterator<Item = String> {
+        self.records.values().filter_map(|info| key::next_run(info, info.cursor.as_deref()))
+    }
+
     fn print_outcome(&self, count: &str) -> Result<(), CliError> {
         stdout::print(&format!("forgot {count}"))?;
-        let mut has_job = false;
-        for info in self.records.values() {
-            if info.run().is_some() {
-                let name = format::printable(&info.name);
-                stdout::print(&format!(
-                    "{name}: skipped, as the next call takes over its crashed run"
-                ))?;
-            }
-            if let Some(line) = key::next_run(info, info.cursor.as_deref()) {
-                stdout::print(&line)?;
-                has_job = true;
-            }
+        for info in self.records.values().filter(|info| info.run().is_some()) {
+            stdout::print(&format::printable(&format!(
+                "{}: skipped, as its run has crashed; if that was its last attempt, `break` it and \
+                 repeat this command",
+                info.name
+            )))?;
         }
-        if !has_job {
+        for line in self.next_runs() {
+            stdout::print(&line)?;
+        }
+        if self.next_runs().next().is_none() {
             format::print_status(
                 "hint: if a finished --once-per job runs this work, forget it too",
             );
@@ -265,12 +275,15 @@ fn check_options(args: &ForgetArgs, names: &[Name]) -> Result<(), CliError> {
 /// Fails if this record makes it unsafe to forget anything.
 fn check_record(store: &Store, names: &[Name], info: &LockInfo) -> Result<(), CliError> {
     let has_fingerprint = info.done.as_ref().is_some_and(|done| done.fingerprint.is_some());
+    // A job that is run by hand has a plain holder. So has a paused one, but that doesn't renew.
+    let is_in_use = info.kind == Some(Kind::Once)
+        && info.holders.iter().any(|holder| holder.is_run || holder.renewing);
     let (code, problem, hint) = if info.state == LockState::Unreadable {
         (exit::CONFIGURATION, "is unreadable", "`leaselock show KEY` says why")
     } else if has_fingerprint && names.iter().any(|name| name.contains(&info.name)) {
         let hint = "such work may be a payment, so name each key instead of its folder";
         (exit::REFUSED, "has succeeded with a fingerprint", hint)
-    } else if info.run().is_some() && !info.seems_expired(store.clock().now().wall.into()) {
+    } else if is_in_use && !info.seems_expired(store.clock().now().wall.into()) {
         let hint = "repeat the command once it has ended, or stop it with `leaselock break KEY`";
         (exit::BUSY, "is running", hint)
     } else {
@@ -279,15 +292,22 @@ fn check_record(store: &Store, names: &[Name], info: &LockInfo) -> Result<(), Cl
     Err(CliError::new(code, format!("nothing was changed: {} {problem}", info.name)).hint(hint))
 }
 
-/// Returns the error for the names at the positions `unmatched`. They may be typos, or just the
-/// steps that a failed night never reached.
-fn no_match(args: &ForgetArgs, unmatched: &[usize]) -> CliError {
+/// Returns the error for the names at the positions `unmatched`. They may be typos, folders without
+/// their slash, or just the steps that a failed night never reached.
+async fn no_match(store: &Store, args: &ForgetArgs, unmatched: &[usize]) -> CliError {
     let (mut missing, mut others) = (Vec::new(), Vec::new());
     for (position, name) in args.names.iter().enumerate() {
-        let list = if unmatched.contains(&position) { &mut missing } else { &mut others };
-        list.push(name.as_str());
+        if !unmatched.contains(&position) {
+            others.push(name.clone());
+            continue;
+        }
+        missing.push(name.clone());
+        let folder = format!("{name}/");
+        if let Some(Ok(_)) = store.listing(&folder).names().next().await {
+            others.push(folder);
+        }
     }
-    let words = |names: &[&str]| names.iter().map(|it| quoted(it)).collect::<Vec<_>>().join(" ");
+    let words = |names: &[String]| names.iter().map(|it| quoted(it)).collect::<Vec<_>>().join(" ");
     let message = format!("nothing was changed: there are no records for {}", words(&missing));
     let error = CliError::new(exit::REFUSED, message);
     if others.is_empty() {
@@ -299,8 +319,8 @@ fn no_match(args: &ForgetArgs, unmatched: &[usize]) -> CliError {
     let dry_run = if args.dry_run { "--dry-run " } else { "" };
     let dashes = if others.iter().any(|it| it.starts_with('-')) { "-- " } else { "" };
     error.hint(format!(
-        "if that work never started, run `leaselock forget {dry_run}{dashes}{}` with your other \
-         options; a folder's name ends in /",
+        "a folder's name ends in /; to forget what has records, run `leaselock forget \
+         {dry_run}{dashes}{}` with your other options",
         words(&others)
     ))
 }

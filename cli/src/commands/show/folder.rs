@@ -31,7 +31,8 @@ pub(super) struct Folder {
 }
 
 impl Folder {
-    /// Reads the steps below `name`. Returns `None` if there are none, or we may not list them.
+    /// Reads the steps below `name`. Returns `None` if `name` could be a lock's, and there are no
+    /// steps or we may not list them.
     pub(super) async fn read(
         store: &Store,
         name: &str,
@@ -39,7 +40,7 @@ impl Folder {
     ) -> Result<Option<Self>, CliError> {
         let prefix = name.strip_suffix('/').unwrap_or(name).to_owned();
         let names = list_steps(store, &prefix).await?;
-        if names.is_empty() {
+        if names.is_empty() && absent.is_some() {
             return Ok(None);
         }
         if names.len() > MAX_STEPS {
@@ -63,6 +64,8 @@ impl Folder {
     pub(super) fn print(&self, json: bool) -> Result<(), CliError> {
         if json {
             stdout::print_json(self)?;
+        } else if self.steps.as_ref().is_some_and(Vec::is_empty) {
+            stdout::print(&format::printable(&format!("{}/ has no records", self.prefix)))?;
         } else if let Some(steps) = &self.steps {
             let mut rows = vec![["STEP", "STATE", ""].map(str::to_owned)];
             rows.extend(steps.iter().flat_map(rows_of));
@@ -124,9 +127,13 @@ fn rows_of(step: &Shown) -> Vec<[String; 3]> {
         let mut error = info.problem.clone().unwrap_or_default();
         if info.attempts > 0 {
             error = summary::failed_attempts(info);
-            if let Some(line) = step.output.as_deref().and_then(|text| text.lines().next_back()) {
-                error += &format!(" | {}", leaselock::each::shorten(line));
-            }
+        } else if let Some(last) = info.history.last().filter(|it| it.ended.may_be_half_done()) {
+            error = summary::why_ended(last);
+        }
+        if !error.is_empty()
+            && let Some(line) = step.output.as_deref().and_then(|text| text.lines().next_back())
+        {
+            error += &format!(" | {}", leaselock::each::shorten(line));
         }
         rows.push([info.name.clone(), summary::state_word(info.state).to_owned(), error]);
     }
