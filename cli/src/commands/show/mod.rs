@@ -109,7 +109,8 @@ pub(super) fn lines(info: &LockInfo) -> Vec<String> {
         lines.extend(period_lines(period));
     }
     if let Some(cursor) = &info.cursor {
-        lines.push(field("cursor", &format::printable(cursor)));
+        let cursor = format::printable(cursor);
+        lines.push(field("cursor", &format!("{cursor} (what this period's runs receive)")));
     }
     for holder in &info.holders {
         lines.extend(holder_lines(holder, kind));
