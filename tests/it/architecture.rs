@@ -223,7 +223,7 @@ fn each_layer_of_the_verifiers_and_the_directory_store_imports_only_lower_layers
                       events host objects trace counts plan cloud clock rng options";
     let model = "catalogue fence locks locks/worlds locks/world locks/driver locks/judge \
                  locks/state locks/config locks/terms locks/shared check";
-    let directory = "list folders directory path shares mount_table spelling object version threads file_system error pauses";
+    let directory = "list folders directory path shares mount_table spelling object durable version threads file_system error pauses";
 
     for (src, layers) in [
         ("verify/sim/src", simulation),
