@@ -34,6 +34,8 @@ enum Suspension {
     None,
     /// The terminal has stopped the child, and we are stopping along with it.
     ByTerminal,
+    /// The child wants the terminal, which the child of another job of `each` has.
+    ForTurn,
     /// There is no terminal, and we've forwarded SIGTSTP, SIGTTIN or SIGTTOU. Handlers for these
     /// often stop their own process, so the child may be waiting for the next SIGCONT.
     Possible,
@@ -115,6 +117,12 @@ impl TerminalState {
             return AfterChildStop::ContinueChild;
         }
 
+        // If we stopped now, the answer to the other child's prompt would go to the shell.
+        if wants_terminal && self.terminal.is_lent() {
+            self.suspension = Suspension::ForTurn;
+            return AfterChildStop::Nothing;
+        }
+
         // The user has typed ^Z, or the whole job is in the background. If we ran on, the shell
         // would not notice, and the stopped child would keep the lock while we renew it.
         self.suspension = Suspension::ByTerminal;
@@ -139,13 +147,15 @@ impl TerminalState {
     /// Call it from time to time while the supervisor runs. Returns whether the child needs CONT.
     /// If we should have stopped along with the child and are still running, the kernel has ignored
     /// our stop, and no CONT will ever come. A child that may have stopped itself goes on waiting
-    /// for a real one, or we would undo the user's TSTP at once.
+    /// for a real one, or we would undo the user's TSTP at once. One that waits for its turn at the
+    /// terminal continues once that is free.
     #[must_use]
     pub(super) fn end_suspension_by_terminal(&mut self) -> bool {
-        if self.suspension != Suspension::ByTerminal {
-            return false;
+        match self.suspension {
+            Suspension::ByTerminal => self.end_any_suspension(),
+            Suspension::ForTurn if !self.terminal.is_lent() => self.end_any_suspension(),
+            _ => false,
         }
-        self.end_any_suspension()
     }
 
     /// Takes the terminal while the watchdog has paused the child. A stopped child does not react

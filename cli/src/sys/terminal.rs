@@ -8,12 +8,16 @@ use std::fs::File;
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileTypeExt;
+use std::sync::atomic::{AtomicI32, Ordering};
 
 use nix::sys::signal::{Signal, killpg, raise};
 use nix::unistd::{Pid, getpgrp, tcgetpgrp, tcsetpgrp};
 
 use crate::output::{descriptor, stderr};
 use crate::sys::process;
+
+/// The process group that this process last moved to the foreground.
+static LAST_GIVEN: AtomicI32 = AtomicI32::new(0);
 
 #[derive(Debug)]
 pub(crate) struct Terminal {
@@ -44,6 +48,11 @@ impl Terminal {
         self.belongs_to(getpgrp())
     }
 
+    /// Returns whether the terminal is with a child that we gave it to. `each` has several.
+    pub(crate) fn is_lent(&self) -> bool {
+        !self.is_ours() && self.belongs_to(Pid::from_raw(LAST_GIVEN.load(Ordering::Relaxed)))
+    }
+
     /// Returns whether the child should start in the foreground. It shouldn't if:
     ///
     /// - We're in the background. The child would take the terminal from the shell.
@@ -64,6 +73,7 @@ impl Terminal {
             // If we're in the background, this call would normally stop us with SIGTTOU. An error
             // means that the group or the terminal is gone.
             let _ = descriptor::with_sigttou_blocked(|| tcsetpgrp(device.as_fd(), group));
+            LAST_GIVEN.store(group.as_raw(), Ordering::Relaxed);
         }
     }
 

@@ -47,7 +47,7 @@ impl Layout {
         let logs_to_output = log.as_ref().and_then(LogFile::shared_output).is_some();
         let keeps_lines_whole = slots > 1 || has_tags || logs_to_output;
         let relay = (has_bar || keeps_lines_whole)
-            .then(|| Relay::new(keeps_lines_whole, has_tags.then(Marker::new)));
+            .then(|| Relay::new(keeps_lines_whole.then(|| Marker::new(has_tags))));
         Self { relay, has_bar, log }
     }
 

@@ -18,7 +18,7 @@ use crate::watchdog::{self, Watchdog};
 /// The file descriptors that a slot needs in the supervisor: three for the watchdog, two for the
 /// output, one for the terminal, and three for requests to the store.
 const FILES_PER_SLOT: u64 = 9;
-/// What `--tag` and `--keep-stderr` each add to that.
+/// What the markers and `--keep-stderr` each add to that.
 const FILES_PER_OPTION: u64 = 3;
 /// What the call needs besides, mostly for reading many records at once.
 const FILES_PER_CALL: u64 = 96;
@@ -28,9 +28,9 @@ pub(super) struct Slot {
     pub(super) watchdog: WatchdogHandle,
     /// Whether the children write to our stdout directly.
     pub(super) shares_stdout: bool,
-    /// The pipes that the children write to, if we need them for tags or for `--keep-stderr`.
+    /// The pipes that the children write to, if we need them for markers or for `--keep-stderr`.
     pub(super) pipes: Option<Pipes>,
-    /// Set with `--tag`.
+    /// Set if the relay keeps lines whole.
     pub(super) marker: Option<Marker>,
 }
 

@@ -43,12 +43,32 @@ fn full_stdout_starts_no_more_items_and_names_those_that_are_done() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn item_is_named_if_its_unfinished_line_is_lost_at_the_end() {
+fn full_stdout_is_noticed_although_no_item_ends_its_line() {
     let sandbox = Sandbox::new();
-    let mut command = each(&sandbox, &["-j2"], "a\nbad\nc\n", r#"printf "$1"; [ "$1" != bad ]"#);
+    let items: String = (0..500).map(|item| format!("{item}\n")).collect();
+    let mut command = each(&sandbox, &["-j2"], &items, r#"printf "$1" && echo "$1" >> done"#);
     let output = command.stdout(full_disk()).output().unwrap();
     assert_code(&output, 74);
-    assert_eq!(lost_output(&output), ["a", "c"]);
+    assert_eq!(lost_output(&output), done(&sandbox));
+    assert!((1..500).contains(&done(&sandbox).len()), "{output:?}");
+}
+
+#[test]
+fn output_without_line_endings_is_forwarded_unchanged() {
+    let output = run_each(&Sandbox::new(), &["-j2"], "a\nb\nc\n", r#"printf '%s\0' "$1""#);
+    assert_code(&output, 0);
+    let mut names: Vec<_> = output.stdout.split_inclusive(|byte| *byte == 0).collect();
+    names.sort();
+    assert_eq!(names, [b"a\0", b"b\0", b"c\0"]);
+}
+
+#[test]
+fn limit_on_file_size_is_a_failed_write() {
+    let sandbox = Sandbox::new();
+    let starter = ["sh", "-c", r#"ulimit -f 64 && exec "$@" > out"#, "sh"];
+    let arguments = ["each", "-j2", "job", "--", "sh", "-c", "seq 100000"];
+    let command = crate::support::under(&sandbox, &starter, &arguments);
+    assert_code(&finish(&mut feed(&sandbox, command, "a\nb\n")), 74);
 }
 
 #[test]

@@ -185,6 +185,28 @@ fn control_z_suspends_the_call_even_if_a_child_has_the_terminal() {
     }
 }
 
+#[test]
+fn children_take_turns_at_the_terminal() {
+    let sandbox = Sandbox::new();
+    let terminal = Terminal::open(&sandbox);
+    let script = r#"echo $$ > "$1.pid"; read answer < /dev/tty; echo "$answer" >> done"#;
+    fs::write(sandbox.file("cmd"), script).unwrap();
+    fs::write(sandbox.file("items"), "a\nb\n").unwrap();
+    let program = env!("CARGO_BIN_EXE_leaselock");
+    terminal.type_in(&format!("{program} each -j2 job -- sh cmd < items; echo $? > code"));
+    terminal.press("Enter");
+    let pid = |item| Pid::from_raw(line_of(&sandbox.file(item)).parse().unwrap());
+    let (a, b) = (pid("a.pid"), pid("b.pid"));
+    wait_until("one child waits for the terminal", || is_stopped(a) != is_stopped(b));
+
+    for answer in ["one", "two"] {
+        terminal.type_in(answer);
+        terminal.press("Enter");
+    }
+    assert_eq!(line_of(&sandbox.file("code")), "0");
+    assert_eq!(done(&sandbox), ["one", "two"]);
+}
+
 /// Returns a command that runs `script` for `jobs` items at once, after `ulimit` has set `limit`.
 fn with_file_limit(
     sandbox: &Sandbox,
