@@ -34,11 +34,11 @@ const WINDOW: usize = 1000;
 pub enum Skimmed {
     /// A record that was read.
     Record(Box<LockInfo>),
-    /// Counts some items of batches whose records weren't read.
+    /// Counts some records of batches that weren't read.
     Unread {
         /// Items that have a valid success, and neither a holder nor a waiter.
         done: usize,
-        /// Items whose records are too old, whatever their state.
+        /// Records that are too old, whatever their state.
         old: usize,
     },
 }
@@ -64,7 +64,7 @@ type Entries = Peekable<BoxStream<'static, Result<Entry>>>;
 
 /// Like [`Listing::records`](crate::Listing::records), but only counts the items of batches that are
 /// known to be done and idle, or that were last written more than `max_age` ago. Omits the
-/// records of stored output, and a batch's own record if it's idle or that old.
+/// records of stored output, and a batch's own record if it's idle.
 #[doc(hidden)]
 pub fn skim(
     store: &Store,
@@ -177,14 +177,7 @@ async fn sift(
     window: Vec<Entry>,
     max_age: Option<Duration>,
 ) -> (Skimmed, Vec<String>) {
-    let mut oldest = None;
-    // Prefer the store's clock. If ours were a day ahead, we'd skip the running items.
-    if let Some(age) = max_age
-        && let Ok(now) = store.client.time_for_readers().await
-    {
-        oldest = Some(now.minus(age).into());
-    }
-
+    let oldest = oldest_to_read(store, &window, max_age).await;
     let mut verdicts = vec![Verdict::Read; window.len()];
     let batches: Vec<_> = (0..window.len()).filter(|&it| window[it].batch().is_some()).collect();
     let judge = |own: usize| judge_batch(store, &window, own, oldest);
@@ -209,6 +202,22 @@ async fn sift(
     (Skimmed::Unread { done, old }, names)
 }
 
+/// Returns the time before which a batch's records count as old, or `None` if none in `window` do.
+async fn oldest_to_read(
+    store: &Store,
+    window: &[Entry],
+    max_age: Option<Duration>,
+) -> Option<SystemTime> {
+    let batch = window.iter().find(|entry| entry.batch().is_some())?;
+    let oldest = SystemTime::from(store.clock().now().wall).checked_sub(max_age?)?;
+    if window.iter().filter_map(|entry| entry.written_at).min()? >= oldest {
+        return None;
+    }
+    // Confirm it by the store's clock. If ours were a day ahead, we'd skip the running items.
+    let info = store.lock(&batch.name).try_inspect().await.ok()?;
+    store.time_of_read(&info).await.ok()?.checked_sub(max_age?)
+}
+
 /// Returns the places of the records that needn't be read, for the batch whose own record is
 /// `window[own]`. Records written before `oldest` are old.
 async fn judge_batch(
@@ -228,7 +237,7 @@ async fn judge_batch(
     let mut is_done = vec![false; entries.len()];
     if is_old(&window[own]) {
         // Its summaries cover only items that are older still.
-        unread.push((own, Verdict::Omit));
+        unread.push((own, Verdict::Old));
     } else if let Ok(batch) = store.lock(&window[own].name).try_inspect().await
         && let Ok(found) = find_done(store, &batch, entries, |summary| summary.is_strict).await
     {

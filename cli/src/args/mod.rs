@@ -246,8 +246,8 @@ pub(crate) enum Command {
     /// only partly sorted.
     ///
     /// Most finished items of a large `each` batch need no read, unless an option asks for their
-    /// rows. Without options, `ls` also skips a batch's items that are over 25 hours old, and says
-    /// how many. They may include a failed or crashed item, which `show BATCH` names.
+    /// rows. Without options, `ls` also skips a batch's records that are over 25 hours old, and
+    /// says how many. They may include a failed or crashed item, which `show BATCH` names.
     #[command(after_help = help::short!("ls"), after_long_help = help::long!("ls"))]
     Ls(LsArgs),
     /// Show one lock: its holders, waiters, payload and history

@@ -8,10 +8,11 @@ use std::process::{Child, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use leaselock_test_support::emulators::Backend;
 use nix::pty::openpty;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 
-use crate::support::{Sandbox, assert_code, stderr, stdout, unfolded};
+use crate::support::{Sandbox, assert_code, leaselock, stderr, stdout, unfolded};
 
 /// Runs `ls` with `options`, and returns the listed names, sorted.
 fn listed(sandbox: &Sandbox, options: &[&str]) -> Vec<String> {
@@ -248,6 +249,21 @@ fn summaries_of_a_batch_change_no_output() {
 }
 
 #[test]
+#[ignore = "needs an emulator"]
+fn clock_that_is_a_day_ahead_hides_no_item_on_a_bucket() {
+    let (sandbox, url) = (Sandbox::new(), Backend::Minio.fresh_url());
+    let on_bucket = || leaselock(url.as_str(), sandbox.files());
+    fs::write(sandbox.file("items"), "a\n").unwrap();
+    let items = fs::File::open(sandbox.file("items")).unwrap();
+    let each = on_bucket().args(["each", "job", "--", "false"]).stdin(items).output().unwrap();
+    assert_code(&each, 123);
+
+    let ls = on_bucket().arg("ls").env("LEASELOCK_TEST_CLOCK", "93600000 0").output().unwrap();
+    let notes = stderr(&ls);
+    assert!(notes.contains("1 failed key") && !notes.contains("not read"), "{notes}");
+}
+
+#[test]
 fn only_plain_ls_skips_the_old_items_of_a_batch() {
     let sandbox = Sandbox::new();
     run_batch(&sandbox, "job", 11..=14);
@@ -257,7 +273,7 @@ fn only_plain_ls_skips_the_old_items_of_a_batch() {
 
     let notes = stderr(&sandbox.output(&["ls"]));
     assert!(notes.contains("not shown: 1 free lock, 1 --once key (add --all)"), "{notes}");
-    assert!(notes.contains("not read: 3 batch items over 25 hours old"), "{notes}");
+    assert!(notes.contains("not read: 3 records of batches over 25 hours old"), "{notes}");
     assert_eq!(listed(&sandbox, &["--failed"]), ["job/13"]);
     for option in ["--all", "--once", "--failed"] {
         let output = sandbox.output(&["ls", option]);

@@ -33,7 +33,7 @@ const RECORDS_PER_BATCH: usize = 500;
 const MANY_RECORDS: u64 = 10_000;
 /// Plain `ls` skips a batch's records that are older than this. A TTL is at most 24 hours, so their
 /// runs have all ended.
-const MAX_ITEM_AGE: Duration = Duration::from_hours(25);
+const MAX_RECORD_AGE: Duration = Duration::from_hours(25);
 
 /// Returns a listing of the records selected by PREFIX and `--since`.
 pub(super) fn selection(args: &LsArgs, store: &Store) -> leaselock::Listing {
@@ -52,7 +52,7 @@ fn records(args: &LsArgs, store: &Store) -> BoxStream<'static, leaselock::Result
     }
     // `--failed` asks for old failures too, and `--json` has no note to say that we skipped any.
     let is_plain = !args.failed && !args.json;
-    each::skim(store, &args.prefix, is_plain.then_some(MAX_ITEM_AGE))
+    each::skim(store, &args.prefix, is_plain.then_some(MAX_RECORD_AGE))
 }
 
 /// A single pass over the records.
@@ -64,8 +64,8 @@ pub(super) struct Listing<'a> {
     has_listed: bool,
     /// How many records we've read, including those not shown.
     records_read: u64,
-    /// How many items of batches we've skipped because of [`MAX_ITEM_AGE`].
-    old_items: usize,
+    /// How many records of batches we've skipped because of [`MAX_RECORD_AGE`].
+    old_records: usize,
     hidden: Hidden,
     last_folder: Option<Folder>,
     /// How many `--once` keys we've read, by state name.
@@ -92,7 +92,7 @@ impl<'a> Listing<'a> {
             records: records(args, store).fuse(),
             has_listed: false,
             records_read: 0,
-            old_items: 0,
+            old_records: 0,
             hidden: Hidden::default(),
             last_folder: None,
             keys_by_state: BTreeMap::new(),
@@ -176,7 +176,7 @@ impl<'a> Listing<'a> {
 
     /// Counts the `done` items as [`show_or_count`](Self::show_or_count) would have.
     fn on_items_skipped(&mut self, done: usize, old: usize) {
-        self.old_items += old;
+        self.old_records += old;
         if !self.args.failed {
             self.hidden.keys += done;
         } else if done > 0 {
@@ -232,10 +232,11 @@ impl<'a> Listing<'a> {
         if let Some(hidden) = self.hidden.describe() {
             notes.push(format!("not shown: {hidden} (add --all)"));
         }
-        if self.old_items > 0 {
-            let items = format::counted(self.old_items, "batch item", "batch items");
+        if self.old_records > 0 {
+            let records = format::counted(self.old_records, "record", "records");
             notes.push(format!(
-                "not read: {items} over 25 hours old (use `leaselock show BATCH`, or add --all)"
+                "not read: {records} of batches over 25 hours old (add --failed or --all, or use \
+                 `leaselock show BATCH`)"
             ));
         }
         notes.extend(self.totals());

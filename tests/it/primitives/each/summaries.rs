@@ -383,5 +383,5 @@ async fn skim_skips_only_the_old_records_of_batches() {
     let _running = fleet.run(late.next()).await.expect("claims");
     let found = fleet.skim(Some(HOUR)).await;
     assert_eq!(found.names(), ["job-2/a", "job/inner/a", "job/late", "night/publish"]);
-    assert_eq!((found.old, found.requests), (62, 1 + 4));
+    assert_eq!((found.old, found.requests), (62 + 21, 1 + 1 + 4));
 }
