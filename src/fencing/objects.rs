@@ -262,9 +262,6 @@ impl Objects {
     ///
     /// A delayed request can recreate an object that has since been deleted, even through a fence.
     ///
-    /// Don't use this to mark a job as started: after a crash, the object remains and the job can
-    /// never run again. Use [`Store::once`](crate::Store::once) instead.
-    ///
     /// # Errors
     /// - [`AlreadyExists`](ErrorKind::AlreadyExists): the object already exists.
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the object may have been written.

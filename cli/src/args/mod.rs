@@ -218,8 +218,6 @@ pub(crate) enum Command {
     ///
     /// Unlike `run`, `hold` cannot stop your work. Your program must stop by itself when it
     /// receives the `lost` event, or when the stdout of `hold` closes.
-    ///
-    /// `hold` refuses to run without a configured store, so set --store or LEASELOCK_STORE.
     #[command(after_help = help::short!("hold"), after_long_help = help::long!("hold"))]
     Hold(HoldArgs),
     /// Acquire a lock and exit, so that a later step can release it
@@ -230,9 +228,10 @@ pub(crate) enum Command {
     Renew(RenewArgs),
     /// Release a lock taken with `acquire`
     ///
-    /// It is safe to repeat a release: it never frees another holder's lock. However, `release`
-    /// deletes the handle file, so a second `release --handle` exits with 78. After a store error,
-    /// the file is kept so that you can retry.
+    /// It frees only the hold that --holder or the handle file names, so it is safe to repeat,
+    /// unless another run has written the same file since. `release` deletes the handle file, so a
+    /// second `release --handle` exits with 78. After a store error, the file is kept so that you
+    /// can retry.
     #[command(after_help = help::short!("acquire"), after_long_help = help::long!("acquire"))]
     Release(ReleaseArgs),
     /// List the locks that are in use, and their holders

@@ -58,7 +58,9 @@ pub(crate) struct OwnerArgs {
     #[arg(long, value_name = "LABEL")]
     pub(crate) owner: Option<String>,
 
-    /// Why you hold the lock, for `show` [default: CMD's name, if any]
+    /// Why you hold the lock, for `show`
+    ///
+    /// `run`, `elect` and `each` default to the name of their program.
     #[arg(long, value_name = "TEXT", hide_short_help = true)]
     pub(crate) note: Option<String>,
 
