@@ -1,4 +1,4 @@
-# Prometheus alerts on the library's and the CLI's metrics. Runbook: docs/operate/monitoring.md.
+# Prometheus alerts on the library's and the CLI's metrics. See docs/operate/monitoring.md.
 #
 # A newly exported counter starts at 1, which `increase` doesn't count as an increase. The `… unless … offset` clauses
 # catch these new series, and must come before the `or`.
@@ -16,7 +16,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.job }}: a lease was lost because its record was changed from outside ({{ $labels.reason }})"
-          description: Mutual exclusion was not guaranteed. Find out who deletes or writes below the prefix, and protect it.
+          description: Two jobs may have overlapped. Find out who deletes or writes below the prefix, and repair the damage as in docs/operate/incidents.md.
 
       - alert: LeaselockLeaseLost
         expr: |
@@ -29,7 +29,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.job }}: a lease was lost ({{ $labels.reason }})"
-          description: The work that it protected was stopped, or continues without the lock if it does not check the guard.
+          description: The work that it protected was stopped, or continues without the lock if it does not check the guard. docs/reference/errors.md explains each reason.
 
       - alert: LeaselockLeasesAtRisk
         expr: sum by (job) (increase(leaselock_at_risk_total[15m])) > 2
@@ -49,7 +49,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.job }}: over 10% of record writes fail, including renewals"
-          description: Outage, throttling, or denied access.
+          description: Look for an outage, throttling or denied access, as in docs/operate/incidents.md.
 
       - alert: LeaselockOutcomesUnknown
         expr: |
@@ -62,7 +62,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.job }}: the outcome of a write is unknown"
-          description: Harmless by itself. The store did not respond to reads either.
+          description: Harmless by itself, but check the store, which did not respond to reads either.
 
       - alert: LeaselockHoldersDie
         expr: sum by (job) (increase(leaselock_takeovers_total[1h])) > 3
@@ -70,7 +70,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.job }}: leases were taken over from holders that did not release them"
-          description: Processes crash or are killed while they hold locks.
+          description: Processes crash or are killed while they hold locks. `leaselock history LOCK` marks them as expired.
 
       - alert: LeaselockWaitsLong
         expr: histogram_quantile(0.9, sum by (job, le) (rate(leaselock_wait_seconds_bucket[30m]))) > 300
@@ -79,7 +79,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.job }}: the p90 lock wait time is over five minutes"
-          description: The lock is held for longer than it used to be, or contention has increased.
+          description: The lock is held for longer than it used to be, or contention has increased. Shorten the work, split the lock, or use a semaphore.
 
       - alert: LeaselockWritersFenced
         expr: |
@@ -92,9 +92,12 @@ groups:
           severity: info
         annotations:
           summary: "{{ $labels.job }}: the store refused a late write"
-          description: The fence worked. A writer was paused for longer than its lease.
+          description: The fence worked. Find out why a writer was paused for longer than its lease.
 
   # Delete this group if you do not run `leaselock status --prometheus`.
+  #
+  # The gauge `jobs` excludes absent jobs, and is missing if only locks are checked. `held_seconds` is missing if the
+  # lock has no readable record.
   - name: leaselock-status
     rules:
       - alert: LeaselockJobLate
@@ -109,7 +112,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.lock }} has not succeeded in time"
-          description: At its last check it was failing, hanging, not started or unreadable.
+          description: At its last check it was failing, hanging, not started or unreadable. Run `leaselock status`.
 
       - alert: LeaselockHeldTooLong
         # A lock without a readable record has no age, so it raises this alert too.
@@ -120,7 +123,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.lock }} is held for too long, or has no readable record"
-          description: Run `leaselock show` on the lock to see its holder.
+          description: Run `leaselock show` on the lock to see its holder, and follow docs/operate/stuck-lock.md.
 
       - alert: LeaselockNoLeader
         expr: leaselock_check_has_leader == 0
@@ -138,7 +141,7 @@ groups:
           severity: warning
         annotations:
           summary: "The status of the jobs in {{ $labels.store }} is out of date"
-          description: The check no longer runs, or cannot read the store.
+          description: The check no longer runs, or cannot read the store. Run its crontab line by hand.
 
       - alert: LeaselockNoJobs
         expr: leaselock_check_jobs == 0 or absent(leaselock_check_timestamp_seconds)

@@ -39,7 +39,7 @@ tests:
           - exp_labels: { severity: critical, job: etl, reason: record_deleted }
             exp_annotations:
               summary: "etl: a lease was lost because its record was changed from outside (record_deleted)"
-              description: Mutual exclusion was not guaranteed. Find out who deletes or writes below the prefix, and protect it.
+              description: Two jobs may have overlapped. Find out who deletes or writes below the prefix, and repair the damage as in docs/operate/incidents.md.
       - alertname: LeaselockRecordTampered
         eval_time: 55m
         exp_alerts: []
@@ -49,7 +49,7 @@ tests:
           - exp_labels: { severity: warning, job: etl, reason: unreachable }
             exp_annotations:
               summary: "etl: a lease was lost (unreachable)"
-              description: The work that it protected was stopped, or continues without the lock if it does not check the guard.
+              description: The work that it protected was stopped, or continues without the lock if it does not check the guard. docs/reference/errors.md explains each reason.
       - alertname: LeaselockLeasesAtRisk
         eval_time: 30m
         exp_alerts:
@@ -63,35 +63,35 @@ tests:
           - exp_labels: { severity: warning, job: etl }
             exp_annotations:
               summary: "etl: over 10% of record writes fail, including renewals"
-              description: Outage, throttling, or denied access.
+              description: Look for an outage, throttling or denied access, as in docs/operate/incidents.md.
       - alertname: LeaselockOutcomesUnknown
         eval_time: 33m
         exp_alerts:
           - exp_labels: { severity: warning, job: etl }
             exp_annotations:
               summary: "etl: the outcome of a write is unknown"
-              description: Harmless by itself. The store did not respond to reads either.
+              description: Harmless by itself, but check the store, which did not respond to reads either.
       - alertname: LeaselockHoldersDie
         eval_time: 30m
         exp_alerts:
           - exp_labels: { severity: warning, job: etl }
             exp_annotations:
               summary: "etl: leases were taken over from holders that did not release them"
-              description: Processes crash or are killed while they hold locks.
+              description: Processes crash or are killed while they hold locks. `leaselock history LOCK` marks them as expired.
       - alertname: LeaselockWaitsLong
         eval_time: 45m
         exp_alerts:
           - exp_labels: { severity: warning, job: etl }
             exp_annotations:
               summary: "etl: the p90 lock wait time is over five minutes"
-              description: The lock is held for longer than it used to be, or contention has increased.
+              description: The lock is held for longer than it used to be, or contention has increased. Shorten the work, split the lock, or use a semaphore.
       - alertname: LeaselockWritersFenced
         eval_time: 33m
         exp_alerts:
           - exp_labels: { severity: info, job: etl }
             exp_annotations:
               summary: "etl: the store refused a late write"
-              description: The fence worked. A writer was paused for longer than its lease.
+              description: The fence worked. Find out why a writer was paused for longer than its lease.
 
   - interval: 1m
     input_series:
@@ -119,7 +119,7 @@ tests:
           - exp_labels: { severity: warning, lock: stopped, names: stopped }
             exp_annotations:
               summary: stopped has not succeeded in time
-              description: At its last check it was failing, hanging, not started or unreadable.
+              description: At its last check it was failing, hanging, not started or unreadable. Run `leaselock status`.
 
   # The metrics file appears at minute 10 with no jobs, gains one at minute 20, and is last written at minute 30.
   - interval: 1m
@@ -155,7 +155,7 @@ tests:
           - exp_labels: { severity: warning, store: "s3://locks" }
             exp_annotations:
               summary: The status of the jobs in s3://locks is out of date
-              description: The check no longer runs, or cannot read the store.
+              description: The check no longer runs, or cannot read the store. Run its crontab line by hand.
 
   # A file that checks only locks, every five minutes.
   - interval: 1m
@@ -183,7 +183,7 @@ tests:
           - exp_labels: { severity: warning, lock: orders }
             exp_annotations:
               summary: orders is held for too long, or has no readable record
-              description: Run `leaselock show` on the lock to see its holder.
+              description: Run `leaselock show` on the lock to see its holder, and follow docs/operate/stuck-lock.md.
       - alertname: LeaselockHeldTooLong
         eval_time: 30m
         exp_alerts: []
@@ -193,7 +193,7 @@ tests:
           - exp_labels: { severity: warning, lock: mistyped }
             exp_annotations:
               summary: mistyped is held for too long, or has no readable record
-              description: Run `leaselock show` on the lock to see its holder.
+              description: Run `leaselock show` on the lock to see its holder, and follow docs/operate/stuck-lock.md.
       - alertname: LeaselockNoLeader
         eval_time: 9m
         exp_alerts: []

@@ -37,7 +37,7 @@ fn every_alert_uses_metrics_that_exist() {
 
 #[test]
 fn every_label_of_an_alert_is_documented() {
-    let reference = text("docs/operate/monitoring.md") + &text("docs/reference/errors.md");
+    let reference = text("src/lib.rs") + &text("docs/reference/errors.md");
     let documented = |word: &str| reference.contains(&format!("`{word}`"));
     let rules = text("docs/alerts/leaselock.rules.yml");
     let mut values = BTreeSet::new();
@@ -51,19 +51,18 @@ fn every_label_of_an_alert_is_documented() {
     }
     assert!(values.len() > 8, "{values:?}");
     for value in values {
-        assert!(documented(value), "{value} is in neither monitoring.md nor errors.md");
+        assert!(documented(value), "{value} is in neither lib.rs nor errors.md");
     }
 }
 
 #[test]
-fn every_alert_is_documented_and_tested() {
+fn every_alert_is_described_and_tested() {
     let rules = text("docs/alerts/leaselock.rules.yml");
-    let guide = text("docs/operate/monitoring.md");
     let tests = text("docs/alerts/leaselock.test.yml");
     let alerts: Vec<_> = rules.lines().filter_map(|line| line.split("- alert: ").nth(1)).collect();
     assert!(alerts.len() > 6, "{alerts:?}");
+    assert_eq!(rules.matches(" description: ").count(), alerts.len(), "a description is missing");
     for alert in alerts {
-        assert!(guide.contains(&format!("`{alert}`")), "{alert} is not in monitoring.md");
         assert!(tests.contains(&format!("alertname: {alert}\n")), "{alert} has no test");
     }
 }
