@@ -566,7 +566,7 @@ def test_elect_loop_outlasts_a_refusal_and_a_crash(site):
     with access_denied(host):
         loop = host.start(RECIPES / "elect-loop", "scheduler", "sh", "-c", server)
         loop.runs_until("the refusal", lambda: "403" in loop.output())
-        expect(host.exit_code(somebody_leads), 1, "the monitoring while the store refuses it")
+        expect(host.exit_code(somebody_leads), DENIED, "the monitoring while the store refuses it")
     loop.runs_until("the second term", lambda: len(set(host.lines())) == 2)
     expect(host.show("scheduler")["history"][0]["reason"], "killed by SIGKILL", "the history of the crash")
     expect(host.exit_code(somebody_leads), 0, "the monitoring while there is a leader")
