@@ -167,11 +167,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "it",
             "primitives::each::early_claim::call_that_is_dropped_at_any_moment_charges_only_an_item_that_has_begun",
         ),
-        edits: &[replace(
-            "src/each/call.rs",
-            "self.index, «run.release_unused()»",
-            "run.fail(String::new())",
-        )],
+        edits: &[insert("src/each/call.rs", "let (call, index, release) =", "return drop(run);")],
     },
     Mutant {
         name: "early-claim-starts-after-halt",
