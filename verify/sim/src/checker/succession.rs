@@ -149,13 +149,16 @@ impl Checker {
             let is_behind_guard = unaware.is_some_and(|handoff| call.group == Some(handoff.group));
             // A call with `retry_after` doesn't contend while it waits after a failed attempt.
             let is_too_early = call.work.is_some_and(|it| !it.limits.retry_after.is_zero());
+            // A scheduled call that is slightly early first waits for the firing time.
+            let period = call.work.and(self.period).unwrap_or_default();
+            let early_allowance = (period / 10).min(Duration::from_secs(30));
             call.lock == lock
                 && call.mode == Mode::Forever
                 && !is_behind_guard
                 && call.paired_call.is_none()
                 && !is_too_early
                 && call.state == CallState::Pending
-                && call.began < since
+                && call.began + early_allowance < since
                 && call.incarnation == host.incarnation
                 && host.state == State::Running
                 && host.late_until <= since
