@@ -163,10 +163,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "early-claim-is-charged",
         mistake: "an item that was claimed early loses an attempt although its work never began",
-        caught_by: Rust(
-            "it",
-            "primitives::each::early_claim::call_that_is_dropped_at_any_moment_charges_only_an_item_that_has_begun",
-        ),
+        caught_by: Rust("it", "primitives::each::early_claim::dropped_slot_releases_its_claim"),
         edits: &[insert("src/each/call.rs", "let (call, index, release) =", "return drop(run);")],
     },
     Mutant {

@@ -2,7 +2,7 @@
 
 use super::Mutant;
 use crate::check::Check::{Rust, Unit};
-use crate::edit::{replace, skip};
+use crate::edit::{insert, replace, skip};
 
 pub(super) const MUTANTS: &[Mutant] = &[
     // Reintroduces the bug fixed in 17cd7a64.
@@ -116,16 +116,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ],
     },
     Mutant {
-        name: "held-back-line-counts-as-written",
-        mistake: "an item whose last line is lost isn't named",
+        name: "unended-line-is-held-back",
+        mistake: "a failed stdout goes unnoticed for as long as no item prints a line ending",
         caught_by: Rust(
             "cli",
-            "each::output::item_is_named_if_its_unfinished_line_is_lost_at_the_end",
+            "each::output::full_stdout_is_noticed_although_no_item_ends_its_line",
         ),
-        edits: &[replace(
-            "cli/src/commands/each/printer.rs",
-            "self.relay.is_holding_back(slot)",
-            "false",
+        edits: &[insert(
+            "cli/src/commands/each/worker.rs",
+            "let was_signalled =",
+            "if !marker.has_tags { return true; }",
         )],
     },
     // Reintroduces the bug fixed in 07706f54.
