@@ -143,15 +143,17 @@ install_packing_tools() {
 
 host_target() { rustc -vV | sed -n 's/^host: //p'; }
 
-# conda-forge's newest Rust. It's older than our `rust-version`, so builds with it pass `--ignore-rust-version`, and our
-# code can't use a feature that it lacks.
-cross_rust_version=1.96.0
+# Sets up cargo to compile for these targets.
+#
+# Where rustup can't add them, we use conda-forge's newest Rust, which is older than our `rust-version`. It has a
+# standard library for only a few targets, so cargo builds that from source, using an unstable feature.
+use_cross_compiler() { # targets…
+    unset RUSTC_WORKSPACE_WRAPPER
+    rustup -q target add "$@" && return
 
-# Sets up cargo to compile for any target. conda-forge has Rust's standard library for only a few targets, so cargo
-# builds it from source, using an unstable feature.
-use_cross_compiler() {
-    from_conda cross-rust rust{,-src}=="$cross_rust_version"
+    from_conda cross-rust rust{,-src}==1.96.0
     export RUSTC_BOOTSTRAP=1 CARGO_UNSTABLE_BUILD_STD=std,panic_unwind
+    export CARGO_BUILD_RUSTC_WORKSPACE_WRAPPER=$repository/scripts/newer_features.sh
     # For packaging/build.sh.
     export EXTRA_CARGO_OPTION=--ignore-rust-version
 

@@ -76,7 +76,7 @@ check_for() { # target folder
 step macos "Type-checks the library, the command and the packages for Python and Node.js for macOS on ARM and Intel" \
     suite=release
 macos() (
-    use_cross_compiler
+    use_cross_compiler {aarch64,x86_64}-apple-darwin
     check_for aarch64-apple-darwin target/macos
     check_for x86_64-apple-darwin target/macos
     # Also check the tests that the workflow runs on macOS. They need more C code, so use `true` as a fake C compiler.
@@ -93,18 +93,17 @@ windows() {
     build
     await_emulators
     (
-        from_conda windows-rust rust{,-src,-std-x86_64-pc-windows-msvc}=="$cross_rust_version"
+        use_cross_compiler x86_64-pc-windows-{gnu,msvc}
         install_windows_python
         # Users build with Microsoft's linker, which we don't have. So we type-check the MSVC target and run the MinGW
         # one.
         check_for x86_64-pc-windows-msvc target/windows
 
-        # conda-forge has no Rust standard library for MinGW, so cargo builds it, using an unstable feature.
-        export RUSTC_BOOTSTRAP=1 CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER=wine
+        export CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER=wine
         local built=target/windows/x86_64-pc-windows-gnu/debug
         local options=(
-            -q --locked --ignore-rust-version '-Zbuild-std=std,panic_unwind' --target x86_64-pc-windows-gnu
-            --target-dir target/windows -p leaselock -p leaselock-cli -p leaselock-io -p leaselock-proto
+            -q --locked --ignore-rust-version --target x86_64-pc-windows-gnu --target-dir target/windows
+            -p leaselock -p leaselock-cli -p leaselock-io -p leaselock-proto
         )
         cargo build "${options[@]}" -p leaselock-python --lib --bins --test it
         start_wine
@@ -274,7 +273,7 @@ packages() { # [--optimise]
         build_bindings x86_64-unknown-linux-gnu
     )
     (
-        use_cross_compiler
+        use_cross_compiler {aarch64,x86_64}-unknown-linux-musl aarch64-unknown-linux-gnu
         # This build is always optimised, because a test enforces a limit on its size.
         packaging/build.sh x86_64-unknown-linux-musl command
         disable_optimisation
