@@ -6,7 +6,8 @@
 //! child from outliving the lease. `each` has one supervisor, and the other two per job.
 //!
 //! Each module may only import those after it in this list, which a test enforces: [`commands`],
-//! [`supervisor`], [`watchdog`], [`acquire`], [`config`], [`args`], [`sys`], [`output`], [`clock`].
+//! [`supervisor`], [`watchdog`], [`acquire`], [`config`], [`args`], [`sys`], [`programs`],
+//! [`output`], [`clock`].
 //!
 //! Supervising a child relies on Unix forks, process groups and signals, so the Windows build
 //! doesn't support `run`, `elect`, `each` or `--dead-if`.
@@ -32,6 +33,8 @@ mod clock;
 mod commands;
 mod config;
 mod output;
+#[cfg(unix)]
+mod programs;
 #[cfg(unix)]
 mod supervisor;
 mod sys;

@@ -13,8 +13,6 @@ pub(crate) mod process;
 #[cfg(unix)]
 pub(crate) mod procfs;
 pub(crate) mod runtime;
-#[cfg(unix)]
-pub(crate) mod shell;
 pub(crate) mod signals;
 #[cfg(unix)]
 pub(crate) mod terminal;

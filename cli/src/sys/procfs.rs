@@ -22,7 +22,7 @@ use nix::unistd::{Pid, getpid, getppid};
 use procfs_core::FromRead;
 use procfs_core::process::Stat;
 
-use crate::sys::shell;
+use crate::programs::Program;
 
 /// The watchdog's process name. It doesn't contain `leaselock`, or `pkill leaselock` would kill
 /// both the supervisor and the watchdog, leaving nothing to stop the child.
@@ -106,7 +106,7 @@ impl ProcessInfo {
         let command_line = read(&format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
         let program = command_line.split('\0').next().unwrap_or_default();
         // A login shell has a dash before its name.
-        shell::is_shell(program.trim_start_matches('-'))
+        Program::named(program.trim_start_matches('-')) == Some(Program::Shell)
     }
 
     /// Returns whether this is a placeholder from [`hidden`](Self::hidden), whose children we can't

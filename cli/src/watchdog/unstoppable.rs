@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use crate::clock::Timestamp;
 use crate::output::format;
+use crate::programs::{Program, ScriptRunner};
 use crate::sys::procfs::ProcessInfo;
 use crate::watchdog::process_tree::ProcessTree;
 
@@ -101,7 +102,8 @@ fn warning_about_client(name: &str) -> String {
 /// - `script` from util-linux 2.38 has been seen to hang after a pause, which would leave us
 ///   renewing the lease forever.
 pub(super) fn may_be_paused(process: &ProcessInfo) -> bool {
-    process.name != "script" && !uses_a_service(process)
+    Program::named(&process.name) != Some(Program::Runner(ScriptRunner::Script))
+        && !uses_a_service(process)
 }
 
 /// Whether this process is a known service client, whose work continues without it.
@@ -114,24 +116,10 @@ pub(super) fn uses_a_service(process: &ProcessInfo) -> bool {
 fn is_client(name: &str, has_any: impl Fn(&[&str]) -> bool) -> bool {
     // Match on the name first, so that we read the arguments of only these few programs. That read
     // touches the process's memory, so if its disk hangs, the watchdog can hang too.
-    match name {
-        // These subcommands, including `compose up`, start work in a container. Others, such as
-        // `docker ps`, shouldn't cause a warning or prevent a pause.
-        "docker" | "docker-compose" | "nerdctl" => has_any(&["run", "exec", "start", "up"]),
-        "kubectl" => has_any(&["run", "exec"]),
-        // With `--scope`, `systemd-run` runs the command itself, so the command stays in our tree.
-        "systemd-run" => !has_any(&["--scope"]),
-        // The rest are batch scheduler clients, starting with Slurm.
-        "srun" | "sbatch" | "salloc" => true,
-        // PBS, Grid Engine and Cray's launcher.
-        "qsub" | "qrsh" | "qlogin" | "pbsdsh" | "aprun" => true,
-        // LSF.
-        "bsub" | "bwait" | "blaunch" | "lsrun" | "jsrun" => true,
-        // HTCondor and OAR.
-        "condor_submit" | "condor_run" | "condor_wait" | "oarsub" => true,
-        // Flux. `flux run` becomes `flux-job attach` while it waits.
-        "flux" => has_any(&["run", "submit", "bulksubmit", "batch", "alloc", "exec"]),
-        "flux-job" => has_any(&["attach"]),
+    match Program::named(name) {
+        Some(Program::Client) => true,
+        Some(Program::ClientWith(words)) => has_any(words),
+        Some(Program::ClientWithout(words)) => !has_any(words),
         // Assume that any other program does its own work. An unknown client is therefore paused,
         // and causes no warning.
         _ => false,

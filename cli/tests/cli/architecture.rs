@@ -5,8 +5,18 @@ use std::path::Path;
 use leaselock_test_support::imports::Imports;
 
 /// The directories in `src/`, highest layer first. Each may import only itself and lower layers.
-const LAYERS: &[&str] =
-    &["commands", "supervisor", "watchdog", "acquire", "config", "args", "sys", "output", "clock"];
+const LAYERS: &[&str] = &[
+    "commands",
+    "supervisor",
+    "watchdog",
+    "acquire",
+    "config",
+    "args",
+    "sys",
+    "programs",
+    "output",
+    "clock",
+];
 
 fn imports() -> Imports {
     Imports::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"))

@@ -6,9 +6,9 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use leaselock::text::is_plain;
 
-use crate::commands::each::scripts::{self, ScriptRunner};
 use crate::output::exit::{self, CliError};
-use crate::supervisor::job::PLACEHOLDER;
+use crate::programs::scripts::{self, PLACEHOLDER};
+use crate::programs::{ScriptRunner, with_words};
 
 /// Placeholders that GNU parallel and rush replace with part of the item, without their braces.
 /// Each may be preceded by a number, and a number alone is a placeholder too.
@@ -87,10 +87,7 @@ pub(super) fn misreader_of(item: &str, template: &[OsString]) -> Option<ScriptRu
 
 /// Calls `look` with the words of the command, with the placeholder wherever the item would be.
 fn inspect<T>(template: &[OsString], look: impl FnOnce(&[&str]) -> T) -> T {
-    let command = command_for(PLACEHOLDER, template);
-    let words: Vec<_> = command.iter().map(|word| word.to_string_lossy()).collect();
-    let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
-    look(&words)
+    with_words(&command_for(PLACEHOLDER, template), look)
 }
 
 fn foreign_placeholder(word: &str) -> Option<&str> {

@@ -4,20 +4,18 @@
 //! forks, and exits with 0 at once. The real job then looks like a daemon that a successful command
 //! left behind: we would release the lock, and report a success.
 
-use std::ffi::{OsStr, OsString};
-use std::path::Path;
+use std::ffi::OsString;
 
 use crate::output::exit::{self, CliError};
-
-/// Programs that replace themselves with their command, which then leads the group in their place.
-const WRAPPERS: [&str; 9] =
-    ["chrt", "env", "ionice", "nice", "nohup", "prlimit", "setpriv", "stdbuf", "taskset"];
+use crate::programs::{Call, Program, calls, with_words};
 
 /// Fails if `command` is a call of `setsid` that wouldn't wait for its program.
-pub(super) fn check_waits(command: &[OsString]) -> Result<(), CliError> {
-    let wrapped = command.iter().take_while(|word| is_part_of_wrapper(word)).count();
-    let Some((program, arguments)) = command[wrapped..].split_first() else { return Ok(()) };
-    if !is_named(program, "setsid") || has_wait_option(arguments) {
+pub(crate) fn check_waits(command: &[OsString]) -> Result<(), CliError> {
+    // Only a direct call leads the group. Any other `setsid` has no need to fork.
+    let detaches = |call: Call<'_>| {
+        call.program == Program::Setsid && call.is_direct && !has_wait_option(call.arguments)
+    };
+    if !with_words(command, |words| calls(words).any(detaches)) {
         return Ok(());
     }
 
@@ -25,23 +23,11 @@ pub(super) fn check_waits(command: &[OsString]) -> Result<(), CliError> {
     Err(CliError::new(exit::USAGE, message).hint("write `setsid --wait`, or leave out `setsid`"))
 }
 
-/// Whether `word` is a wrapper, or looks like one's option, number or variable.
-fn is_part_of_wrapper(word: &OsStr) -> bool {
-    let text = word.to_string_lossy();
-    WRAPPERS.iter().any(|wrapper| is_named(word, wrapper))
-        || text.starts_with(|first: char| first == '-' || first.is_ascii_digit())
-        || text.contains('=')
-}
-
-fn is_named(program: &OsStr, name: &str) -> bool {
-    Path::new(program).file_name().is_some_and(|file| file == name)
-}
-
 /// Reads `arguments` as `setsid` does. None of its options takes a value, and they end at `--` or
 /// at the program, whose own `-w` doesn't count.
-fn has_wait_option(arguments: &[OsString]) -> bool {
-    let words = arguments.iter().map(|word| word.to_string_lossy());
-    let mut options = words.take_while(|word| word.starts_with('-') && word != "-" && word != "--");
+fn has_wait_option(arguments: &[&str]) -> bool {
+    let mut options =
+        arguments.iter().take_while(|word| word.starts_with('-') && !["-", "--"].contains(word));
     options.any(|option| match option.strip_prefix("--") {
         // A long option may be abbreviated, and no other starts with `w`.
         Some(name) => "wait".starts_with(name),
@@ -92,6 +78,7 @@ mod tests {
             "nice man setsid",
             "timeout 5 setsid job",
             "env",
+            "env A=/bin/setsid job",
         ] {
             assert!(is_accepted(line), "{line}");
         }

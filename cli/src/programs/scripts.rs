@@ -1,12 +1,12 @@
 //! Finds the places in a command where a shell would execute the item as code.
 //!
-//! A shell, or a program that starts one, can appear anywhere in the command, because wrappers such
-//! as `nice` and `docker run` may start it. Each function takes the command with [`PLACEHOLDER`] in
-//! place of the item.
+//! Each function takes the command with [`PLACEHOLDER`] in place of the item.
 
-use crate::commands::each::getopt::{Arguments, Syntax};
-use crate::supervisor::job::PLACEHOLDER;
-use crate::sys::shell::is_shell;
+use crate::programs::getopt::{Arguments, Syntax};
+use crate::programs::{Program, ScriptRunner, calls};
+
+/// Replaced by the item in the command line of `each`, as in `find -exec` and GNU parallel.
+pub(crate) const PLACEHOLDER: &str = "{}";
 
 /// The options of util-linux 2.38 and OpenSSH 9 that take a value. `runuser` has those of `su`.
 const SU: Syntax = Syntax {
@@ -38,30 +38,18 @@ const SCRIPT: Syntax = Syntax {
 };
 const SSH: Syntax = Syntax { short: "bBcDeEFiIJlLmoOpPQRSwW", long: &[] };
 
-/// A program that passes some of its arguments to a shell, as a script.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ScriptRunner {
-    Su,
-    Runuser,
-    Flock,
-    Script,
-    Ssh,
-}
-
 impl ScriptRunner {
     /// Returns the first program in `command` whose script contains the item.
-    pub(super) fn find(command: &[&str]) -> Option<Self> {
-        (0..command.len()).find_map(|position| {
-            let runner = Self::named(command[position])?;
-            let is_started = !is_remote_shell_of_rsync(&command[..position]);
-            let scripts = runner.scripts(&command[position + 1..]);
-            let has_item = scripts.iter().any(|script| script.contains(PLACEHOLDER));
-            (is_started && has_item).then_some(runner)
+    pub(crate) fn find(command: &[&str]) -> Option<Self> {
+        calls(command).find_map(|call| {
+            let Program::Runner(runner) = call.program else { return None };
+            let scripts = runner.scripts(call.arguments);
+            scripts.iter().any(|script| script.contains(PLACEHOLDER)).then_some(runner)
         })
     }
 
     /// Says why an item that needs quoting isn't run.
-    pub(super) fn refusal(self) -> String {
+    pub(crate) fn refusal(self) -> String {
         let place = match self {
             Self::Su => "the script of su",
             Self::Runuser => "the script of runuser",
@@ -74,7 +62,7 @@ impl ScriptRunner {
 
     /// Says how to pass any item safely. `LEASELOCK_ITEM` reaches neither a login shell nor another
     /// host, and a script that found it empty could do harm.
-    pub(super) fn hint(self) -> &'static str {
+    pub(crate) fn hint(self) -> &'static str {
         match self {
             Self::Su => r#"pass the item as an argument, as in su USER -c 'CMD "$1"' -- sh {}"#,
             Self::Runuser => "pass the item as an argument, as in runuser -u USER -- CMD {}",
@@ -86,18 +74,6 @@ impl ScriptRunner {
             Self::Ssh => {
                 r#"send the item through stdin, as in sh -c 'printf "%s\0" "$LEASELOCK_ITEM" | ssh HOST xargs -0 CMD'"#
             }
-        }
-    }
-
-    fn named(word: &str) -> Option<Self> {
-        match file_name(word) {
-            "su" => Some(Self::Su),
-            "runuser" => Some(Self::Runuser),
-            "flock" => Some(Self::Flock),
-            // `./script` is a common name for the user's own program.
-            "script" if word != "./script" => Some(Self::Script),
-            "ssh" => Some(Self::Ssh),
-            _ => None,
         }
     }
 
@@ -120,17 +96,17 @@ impl ScriptRunner {
 }
 
 /// Whether the item would become part of an `sh -c` script.
-pub(super) fn is_item_in_script_of_shell(command: &[&str]) -> bool {
-    let shells = (0..command.len()).filter(|&position| is_shell(command[position]));
-    let mut scripts = shells.filter_map(|position| script_among(&command[position + 1..]));
+pub(crate) fn is_item_in_script_of_shell(command: &[&str]) -> bool {
+    let shells = calls(command).filter(|call| call.program == Program::Shell);
+    let mut scripts = shells.filter_map(|call| script_among(call.arguments));
     scripts.any(|script| script.contains(PLACEHOLDER))
 }
 
 /// Whether the item would become part of a setting such as `ProxyCommand`, in which ssh expands
 /// tokens such as `%h`.
-pub(super) fn is_item_in_setting_of_ssh(command: &[&str]) -> bool {
-    let calls = (0..command.len()).filter(|&position| file_name(command[position]) == "ssh");
-    let mut settings = calls.flat_map(|position| scripts_of_ssh(&command[position + 1..]).settings);
+pub(crate) fn is_item_in_setting_of_ssh(command: &[&str]) -> bool {
+    let ssh = calls(command).filter(|call| call.program == Program::Runner(ScriptRunner::Ssh));
+    let mut settings = ssh.flat_map(|call| scripts_of_ssh(call.arguments).settings);
     settings.any(|setting| setting.contains(PLACEHOLDER))
 }
 
@@ -183,19 +159,6 @@ fn scripts_of_ssh<'a>(arguments: &'a [&'a str]) -> SshScripts<'a> {
         name.to_ascii_lowercase().ends_with("command")
     });
     SshScripts { remote_command, settings }
-}
-
-/// Whether the word that follows `before` is the `ssh` of `rsync -e ssh`. The words after that are
-/// rsync's own arguments.
-fn is_remote_shell_of_rsync(before: &[&str]) -> bool {
-    let [earlier @ .., option] = before else { return false };
-    let is_short_option = option.starts_with('-') && !option.starts_with("--");
-    let names_shell = *option == "--rsh" || (is_short_option && option.ends_with('e'));
-    names_shell && earlier.iter().any(|word| file_name(word) == "rsync")
-}
-
-fn file_name(word: &str) -> &str {
-    word.rsplit('/').next().unwrap_or(word)
 }
 
 /// Finds the inline script in a shell's `arguments`.
