@@ -13,7 +13,7 @@
 //!
 //! Each file imports only from files further down this list:
 //!
-//! - [`client`] is the interface to the rest of the library.
+//! - [`target`] and [`client`] are the interface to the rest of the library: one lock, and one store.
 //! - [`execute`] sends the requests for the machine's actions.
 //! - [`tickets`], [`dead_if`], [`contention`], [`ticket_probe`] and [`acquire`] implement
 //!   operations that take several requests.
@@ -40,6 +40,7 @@ mod record;
 mod services;
 mod slot_cache;
 mod store_time;
+mod target;
 mod telemetry;
 mod ticket_leases;
 pub(crate) mod ticket_probe;
@@ -49,7 +50,7 @@ pub(crate) mod update;
 mod waiting;
 
 pub(crate) use crate::driver::acquire::waiting_methods;
-pub(crate) use crate::driver::client::LockTarget;
 pub(crate) use crate::driver::outcome::AcquireOutcome;
 pub(crate) use crate::driver::record::RecordHandle;
 pub(crate) use crate::driver::store_time::{fetch_store_time, initial_token};
+pub(crate) use crate::driver::target::{LockTarget, check_permits};

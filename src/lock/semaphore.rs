@@ -14,8 +14,7 @@ use proto::protocol::lock::resize;
 use proto::record::{Kind, Mode};
 use proto::types::error::{Error, ErrorKind, Result};
 
-use crate::driver::LockTarget;
-use crate::driver::client::check_permits;
+use crate::driver::{LockTarget, check_permits};
 use crate::lease::options::LockOptions;
 use crate::lease::setters::option_methods;
 use crate::lock::Lock;
