@@ -70,20 +70,11 @@ class Caller:
         """
         return self.thread == inner.thread and (self.task is None or self.task is inner.task)
 
-    def is_finished_task(self) -> bool:
-        if self._weak_task is None:
-            return False
-        task = self._weak_task()
-        return task is None or bool(task.done())
-
-    def is_gone(self) -> bool:
-        weak = self._weak_task or self._weak_greenlet
-        return self._native_thread.has_ended if weak is None else weak() is None
-
     def has_ended(self) -> bool:
         """Return whether the task, or else the greenlet or thread, has finished."""
         if self._weak_task is not None:
-            return self.is_finished_task()
+            task = self._weak_task()
+            return task is None or bool(task.done())
         if self._weak_greenlet is not None and getattr(self._weak_greenlet(), "dead", True):
             return True
         return self._native_thread.has_ended
