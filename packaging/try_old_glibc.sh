@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Acquires a lock with the wheel and the npm packages on a real glibc 2.17:
+# Acquires a lock with the wheel and the Node.js addon on a real glibc 2.17:
 # packaging/try_old_glibc.sh PACKAGES OLD_LINUX
 #
 # PACKAGES is the output of packaging/pack.sh. The CLI isn't tested here, because it's static and doesn't need glibc.
@@ -54,9 +54,11 @@ try_npm() {
     "$here/npm/try.sh" "$packages/node" project >/dev/null
     [[ $(on_old_glibc "$node" --print 'process.report.getReport().header.glibcVersionRuntime') == 2.17 ]] ||
         fail "Node.js does not run on the old glibc"
-    [[ $(on_old_glibc "$node" project/lock.cjs "file://$work/locks") == "holds demo" ]] ||
-        fail "the npm packages did not acquire a lock"
-    echo "works on glibc 2.17: the npm packages"
+    # This Node.js is too old for the package's JavaScript.
+    cp "$here/../tests/interop/packed_workers/addon.mjs" project
+    [[ $(on_old_glibc "$node" project/addon.mjs once demo-key) == working ]] ||
+        fail "the addon did not acquire a lock"
+    echo "works on glibc 2.17: the Node.js addon"
 }
 
 mkdir locks

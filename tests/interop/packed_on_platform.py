@@ -39,12 +39,14 @@ class Platform:
     #: Options that make pip and npm select this platform's packages.
     pip: list
     npm: list
+    #: No registry has our Node.js release for the emulated platforms, so their older releases load only the addon.
+    node_worker: str = "addon.mjs"
 
 
 def native():
     processor = platform.machine().replace("arm64", "aarch64")
     system = "apple-darwin" if sys.platform == "darwin" else "unknown-linux-musl"
-    return Platform(f"{processor}-{system}", [], [sys.executable], ["node"], [], [])
+    return Platform(f"{processor}-{system}", [], [sys.executable], ["node"], [], [], "worker.mjs")
 
 
 # Emulate Graviton2's CPU. QEMU's default CPU has pointer authentication, which is very slow to emulate.
@@ -118,8 +120,8 @@ def install(packages, system):
     addons = list(Path("node_modules").glob("leaselock-*/*.node"))
     assert len(addons) == (2 if sys.platform == "linux" else 1), addons
     # Copy the worker here, because Node.js resolves packages by searching upwards from the script.
-    Path("worker.mjs").write_bytes((WORKERS / "worker.mjs").read_bytes())
-    workers["Node.js"] = [*system.node, "worker.mjs"]
+    Path(system.node_worker).write_bytes((WORKERS / system.node_worker).read_bytes())
+    workers["Node.js"] = [*system.node, system.node_worker]
     return workers
 
 
