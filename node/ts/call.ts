@@ -39,11 +39,11 @@ export async function call<T>(start: () => NativeCall<T>, { signal, isWeak }: Wa
       if (ready && isCancelled) throw signal?.reason;
       if (ready) return ready[0];
 
-      await new Promise<void>((resolve) => {
-        wake = resolve;
-        // Publish `waiting` now. Set `wake` first, because a subscriber may abort the signal.
-        publishEvents();
-      });
+      const woken = Promise.withResolvers<void>();
+      wake = woken.resolve;
+      // Publish `waiting` now. Set `wake` first, because a subscriber may abort the signal.
+      publishEvents();
+      await woken.promise;
       // Register only after the first `await`, or Jest would report the listener as an open handle.
       listenForWarnings();
     }
@@ -73,8 +73,7 @@ function notifyListeners(this: AbortSignal): void {
 export function onAbort(signal: AbortSignal | undefined, listener: () => void): () => void {
   if (!signal || signal.aborted) return () => {};
 
-  const listeners = listenersOf.get(signal) ?? new Set();
-  listenersOf.set(signal, listeners);
+  const listeners = listenersOf.getOrInsertComputed(signal, () => new Set());
   // Unlike `addEventListener`, this also works if an earlier listener calls `stopImmediatePropagation`.
   if (listeners.size === 0) addAbortListener(signal, notifyListeners);
   listeners.add(listener);

@@ -20,8 +20,7 @@ let count = 0;
 
 /** @internal */
 export function useCredentials(builder: NativeStoreBuilder, provider: () => unknown): void {
-  const id = ids.get(provider) ?? `${COPY}/${count++}`;
-  ids.set(provider, id);
+  const id = ids.getOrInsertComputed(provider, () => `${COPY}/${count++}`);
   builder.credentials(id, (request) => void answer(request, provider));
 }
 
