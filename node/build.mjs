@@ -1,8 +1,10 @@
 // Builds the package's JavaScript into dist/. `tsc` adds the type declarations.
 //
-// All the code goes in one bundle, because each extra file adds about half a millisecond to a cold start. The `import`
-// and `require` entry points just re-export from that bundle, so a program that uses both still gets one copy of each
-// class.
+// All the code goes in one bundle, because each extra file adds about half a millisecond to a cold start. Each entry
+// point is a small wrapper around that bundle, so they share one copy of each class. The wrappers also save 15 ms for
+// `import`, because Node.js scans an imported CommonJS file to find its exports.
+//
+// The package is CommonJS, because Jest can't `require` an ES module without --experimental-vm-modules.
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { buildSync } from "esbuild";
@@ -38,8 +40,4 @@ for (const entry of entries) {
     `dist/${entry}.js`,
     `"use strict";\nconst { ${names} } = require("./bundle.js").${entry};\nmodule.exports = { ${names} };\n`,
   );
-  // Re-export from the small wrapper: Node.js scans every imported CommonJS file to find its exports, which would take
-  // 15 ms for the bundle.
-  writeFileSync(`dist/${entry}.mjs`, `export { ${names} } from "./${entry}.js";\n`);
-  writeFileSync(`dist/${entry}.d.mts`, `export * from "./${entry}.js";\n`);
 }

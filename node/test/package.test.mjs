@@ -25,7 +25,7 @@ function loadCopy(t, platformPackage) {
 }
 
 test("import and require give the same classes", () => {
-  assert.deepEqual({ ...leaselock }, require("leaselock"));
+  assert.partialDeepStrictEqual({ ...leaselock }, require("leaselock"));
   assert.equal(leaselock.version, require("leaselock/package.json").version);
 });
 
