@@ -66,8 +66,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "a job that setsid has detached runs without the lock, and counts as done",
         caught_by: Rust("cli", "daemons::setsid_as_the_program_is_refused_unless_it_waits"),
         edits: &[replace(
-            "cli/src/commands/run/setsid.rs",
-            "|| «has_wait_option(arguments)»",
+            "cli/src/programs/setsid.rs",
+            "&& !«has_wait_option(call.arguments)»",
             "true",
         )],
     },
