@@ -20,7 +20,8 @@ mkdir "$work/project"
 packaging/npm/try.sh "$work/own" "$work/project"
 
 for package in "$work"/own/*.tgz; do "$linters/publint" --strict "$package"; done
-"$linters/attw" --no-definitely-typed --format ascii "$work"/own/leaselock-[0-9]*.tgz
+# The profile leaves out TypeScript's old `node10` resolution, which ignores `exports`.
+"$linters/attw" --no-definitely-typed --profile node16 --format ascii "$work"/own/leaselock-[0-9]*.tgz
 
 cd "$work/project"
 for file in leaselock/{README.md,LICENSE-MIT,LICENSE-APACHE} leaselock-*/LICENSE; do
