@@ -155,10 +155,6 @@ pub(crate) struct GlobalArgs {
     #[arg(long, global = true, hide_short_help = true)]
     pub(crate) no_check: bool,
 
-    /// Refuse the store `local` [env: LEASELOCK_REQUIRE_STORE]
-    #[arg(long, global = true, hide_short_help = true)]
-    pub(crate) require_store: bool,
-
     /// Read settings from FILE
     ///
     /// The file is read instead of ~/.config/leaselock/leaselock.toml. Pass '' to read no file

@@ -18,7 +18,7 @@ pub(crate) const STORE_OPTIONS: &str = "store-options";
 
 /// All configuration keys. An option only gets a key if it makes sense for every run. Those that
 /// describe one lock (`--limit`) or one invocation (`-n`, `--json`) are command-line only.
-pub(crate) const KEYS: [Key; 10] = [
+pub(crate) const KEYS: [Key; 9] = [
     Key { name: STORE, default: "none", check: |_| Ok(()) },
     Key { name: STORE_OPTIONS, default: "none", check: |_| Ok(()) },
     Key { name: "no-check", default: "false", check: |text| parse_switch(text).map(drop) },
@@ -28,7 +28,6 @@ pub(crate) const KEYS: [Key; 10] = [
     Key { name: "owner", default: "the user name", check: |_| Ok(()) },
     Key { name: "on-lost", default: "term", check: |text| parse_on_lost(text).map(drop) },
     Key { name: "keep-stderr", default: "false", check: |text| parse_switch(text).map(drop) },
-    Key { name: "require-store", default: "false", check: |text| parse_switch(text).map(drop) },
 ];
 
 #[derive(Debug)]
@@ -174,8 +173,7 @@ impl fmt::Display for Origin {
 
 /// Parses the value of a switch such as `no-check`, ignoring case.
 ///
-/// Unrecognised text is an error rather than "off", so that a typo in `require-store` can't
-/// silently disable that protection.
+/// Unrecognised text is an error rather than "off", so that a typo can't go unnoticed.
 pub(super) fn parse_switch(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),

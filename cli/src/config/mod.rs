@@ -174,7 +174,6 @@ impl Settings {
         }
 
         global.no_check = self.is_on("no-check");
-        global.require_store = self.is_on("require-store");
     }
 
     /// Gives each subcommand the settings that it has options for. If the TTL isn't set, it keeps

@@ -18,19 +18,16 @@ const SET_A_BUCKET: &str =
 /// Creates that store's directory.
 ///
 /// # Errors
-/// Fails for a store in memory, or if `local` is forbidden, part of a quorum, or can't be created.
+/// Fails for a store in memory, or if `local` is part of a quorum or can't be created.
 pub(crate) fn resolve(global: &mut GlobalArgs) -> Result<(), CliError> {
     let explain = |failure| global.store_settings.explain(failure);
     if global.store.iter().any(|url| Url::parse(url).is_ok_and(|url| url.scheme() == "memory")) {
-        return Err(explain(refusal(global, "a store in memory excludes no other process")));
+        return Err(explain(refusal("a store in memory excludes no other process")));
     }
     if !global.store.iter().any(|url| url == local_store::NAME) {
         return Ok(());
     }
 
-    if global.require_store {
-        return Err(explain(refusal(global, "--require-store forbids the store `local`")));
-    }
     // Each host would count its own directory as the same member, so two hosts could both have a
     // majority.
     if global.store.len() > 1 {
@@ -53,15 +50,15 @@ pub(crate) fn resolve(global: &mut GlobalArgs) -> Result<(), CliError> {
 /// Fails if there are none.
 pub(crate) fn required(global: &GlobalArgs) -> Result<&[String], CliError> {
     if global.store.is_empty() {
-        return Err(refusal(global, "no store is set"));
+        return Err(refusal("no store is set"));
     }
     Ok(&global.store)
 }
 
 /// Builds an error whose hint lists the stores that the user could choose.
-fn refusal(global: &GlobalArgs, message: &str) -> CliError {
+fn refusal(message: &str) -> CliError {
     let failure = CliError::new(exit::CONFIGURATION, message);
-    if global.require_store || cfg!(windows) {
+    if cfg!(windows) {
         return failure.hint(SET_A_BUCKET);
     }
     failure.hint(format!(

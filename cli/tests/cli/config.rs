@@ -96,7 +96,7 @@ struct Sample {
     values: [&'static str; 4],
 }
 
-const SAMPLES: [Sample; 9] = [
+const SAMPLES: [Sample; 8] = [
     Sample {
         key: "store",
         option: Some("--store"),
@@ -145,17 +145,11 @@ const SAMPLES: [Sample; 9] = [
         variable: "LEASELOCK_ON_LOST",
         values: ["warn", "kill", "warn", "kill"],
     },
-    Sample {
-        key: "require-store",
-        option: Some("--require-store"),
-        variable: "LEASELOCK_REQUIRE_STORE",
-        values: ["false", "true", "false", "true"],
-    },
 ];
 
 impl Sample {
     fn is_switch(&self) -> bool {
-        ["no-check", "require-store"].contains(&self.key)
+        self.key == "no-check"
     }
 
     fn line(&self, layer: usize) -> String {
@@ -217,7 +211,6 @@ kill-grace     a sixth of the TTL, at most 5s  default
 owner          me\u{fffd}[2J                          LEASELOCK_OWNER
 on-lost        term                            default
 keep-stderr    false                           default
-require-store  false                           default
 ";
     assert_eq!(stdout(&output), expected);
 }

@@ -71,16 +71,6 @@ fn no_command_runs_on_a_store_in_memory() {
 }
 
 #[test]
-fn require_store_refuses_the_local_store() {
-    assert_all_are_refused(&["--require-store", "--store", "local"]);
-
-    let sandbox = Sandbox::new();
-    let mut by_variable = on_local(&sandbox, &["ls"]);
-    assert_code(&finish(by_variable.env("LEASELOCK_REQUIRE_STORE", "1")), 78);
-    assert_code(&sandbox.output(&["--require-store", "run", "a", "--", "true"]), 0);
-}
-
-#[test]
 fn hint_offers_a_bucket_and_then_the_local_store() {
     let sandbox = Sandbox::new();
     let mut command = without_a_store(&sandbox, &["run", "--json", "a", "--", "true"]);
@@ -95,7 +85,7 @@ fn hint_offers_a_bucket_and_then_the_local_store() {
 fn config_shows_a_store_that_other_commands_refuse() {
     let sandbox = Sandbox::new();
     for (store, shown) in [("", "none"), ("memory:///", "memory:///"), ("local", "local")] {
-        let arguments = ["config", "--require-store", "--store", store];
+        let arguments = ["config", "--store", store];
         let output = finish(&mut without_a_store(&sandbox, &arguments));
         assert_code(&output, 0);
         let table = unfolded(&output);
