@@ -261,11 +261,8 @@ impl<'a> PeriodCall<'a> {
         if !self.own.has_schedule_of(recorded) {
             return self.period.clone();
         }
-        // Older clients didn't record UTC offsets. Applying our own could move a midnight start to
-        // the previous day, so fall back to our period that is nearest to the recorded one.
-        let nearest = || self.schedule.period_at(recorded.middle().into()).ok();
-        let period = Period::from_record(&PeriodInfo::from_entry(recorded)).or_else(nearest);
-        period.unwrap_or_else(|| self.period.clone())
+        Period::from_record(&PeriodInfo::from_entry(recorded))
+            .unwrap_or_else(|| self.period.clone())
     }
 
     /// Runs `work`, which waits for the key. Returns `None` if the call becomes late or may give up

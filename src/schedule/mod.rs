@@ -353,10 +353,10 @@ pub struct Period {
 
 impl Period {
     /// Rebuilds the period stored in a record, using the UTC offsets of the host that started it.
-    /// Returns `None` if the record doesn't have the offsets.
+    /// Returns `None` if a time or an offset is out of range.
     #[doc(hidden)]
     pub fn from_record(recorded: &PeriodInfo) -> Option<Self> {
-        let (start_offset, end_offset) = recorded.offsets?;
+        let (start_offset, end_offset) = recorded.offsets;
         let boundary = |time: SystemTime, offset| {
             Boundary::new(time.try_into().ok()?, Offset::from_seconds(offset).ok()?)
         };

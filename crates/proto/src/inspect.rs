@@ -245,10 +245,10 @@ pub struct PeriodInfo {
     pub schedule: String,
     /// The number of consecutive periods immediately before this one that had no success.
     pub missed: u32,
-    /// The UTC offsets of `start` and `end` in seconds, if the record has them.
+    /// The UTC offsets of `start` and `end` in seconds. One that the record lacks is 0.
     #[serde(skip)]
     #[doc(hidden)]
-    pub offsets: Option<(i32, i32)>,
+    pub offsets: (i32, i32),
 }
 
 /// The result of work that runs once.
@@ -683,7 +683,7 @@ impl PeriodInfo {
             end: period.end.into(),
             schedule: period.schedule.clone(),
             missed: period.missed,
-            offsets: period.start_offset.zip(period.end_offset),
+            offsets: (period.start_offset.unwrap_or(0), period.end_offset.unwrap_or(0)),
         }
     }
 }

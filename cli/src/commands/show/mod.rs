@@ -7,12 +7,10 @@
 mod folder;
 mod read;
 
-use std::time::SystemTime;
-
 use leaselock::inspect::{
     Completed, HolderInfo, Kind, LockInfo, LockState, PastHolder, PeriodInfo, WaiterInfo,
 };
-use leaselock::schedule::{Period, Schedule};
+use leaselock::schedule::Period;
 
 use self::folder::Folder;
 use self::read::Shown;
@@ -140,10 +138,7 @@ fn period_lines(period: &PeriodInfo) -> Vec<String> {
     // a different spelling would run all the items again.
     let (start, mut end) = match Period::from_record(period) {
         Some(recorded) => (recorded.start_text(), recorded.end_text()),
-        None => (
-            format_period_boundary(period, period.start),
-            format_period_boundary(period, period.end),
-        ),
+        None => (times::rfc3339(period.start), times::rfc3339(period.end)),
     };
     let age = clock::age(period.end);
     if !age.is_zero() {
@@ -157,16 +152,6 @@ fn period_lines(period: &PeriodInfo) -> Vec<String> {
         lines.push(field("  missed", &format!("{} before this one", period.missed)));
     }
     lines
-}
-
-/// Formats a period's start or end when the record has no UTC offsets, using this host's rules for
-/// the time zone.
-fn format_period_boundary(period: &PeriodInfo, time: SystemTime) -> String {
-    match Schedule::from_record(&period.schedule).and_then(|schedule| schedule.period_at(time)) {
-        Ok(next) if next.start() == time => next.start_text(),
-        // This host doesn't know the time zone, or has different rules for it.
-        _ => format!("{} (not in the job's time zone)", times::rfc3339(time)),
-    }
 }
 
 /// Formats the block for one holder. It ends with the time left on the lease, if that is known.

@@ -23,7 +23,7 @@ pub struct PeriodEntry {
     /// The next firing time.
     pub end: WallTime,
     /// The UTC offset at `start` in seconds, positive if ahead of UTC. It follows the time zone
-    /// rules of the caller that started the period. Older clients don't write it.
+    /// rules of the caller that started the period. `None` stands for UTC.
     #[serde(rename = "start_offset_s", skip_serializing_if = "Option::is_none")]
     pub start_offset: Option<i32>,
     /// The UTC offset at `end`, in the same form.
@@ -66,7 +66,6 @@ impl PeriodEntry {
         Ok(Self {
             start: fields.time("start")?,
             end: fields.time("end")?,
-            // Older clients accept any value here, so we mustn't treat a bad one as corruption.
             start_offset: fields.lenient("start_offset_s", offset),
             end_offset: fields.lenient("end_offset_s", offset),
             schedule: fields.free_text("schedule")?,
