@@ -46,7 +46,6 @@ pub(super) struct Notes {
     /// [retry](super::blame).
     pub(super) list_to_repair: Option<String>,
     /// The [encoded](super::summary) results of [surveys](super::survey).
-    #[serde(default)]
     pub(super) summaries: String,
 }
 
