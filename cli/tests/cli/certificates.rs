@@ -1,11 +1,14 @@
-//! Tests that a job keeps working when its store switches to a new certificate authority (hazard
-//! H51).
+//! Tests when the root certificates are loaded: only for TLS, and again when a store switches to a
+//! new certificate authority (hazard H51).
 
-use std::fs;
+use std::fs::{self, File};
+use std::os::unix::fs::OpenOptionsExt;
 use std::process::Command;
 
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::relay::Relay;
+use nix::fcntl::OFlag;
+use nix::sys::stat::Mode;
 
 use crate::support::{
     Running, Sandbox, assert_code, finish, leaselock, line_of, stderr, wait_until,
@@ -56,10 +59,21 @@ fn job_trusts_an_authority_that_was_added_after_its_start() {
 
 #[test]
 #[ignore = "needs an emulator"]
-fn plain_http_needs_no_certificates() {
-    let url = Backend::Minio.fresh_url();
-    let sandbox = Sandbox::new();
-    let mut command = leaselock(url.as_str(), sandbox.files());
-    command.env("SSL_CERT_FILE", "/dev/null").env_remove("SSL_CERT_DIR");
-    assert_code(&finish(command.arg("ls")), 0);
+fn roots_are_not_loaded_for_a_directory_or_plain_http() {
+    let (http, sandbox) = (Backend::Minio.fresh_url(), Sandbox::new());
+    // Opening a FIFO blocks until it has a writer.
+    let roots = sandbox.file("roots");
+    nix::unistd::mkfifo(&roots, Mode::S_IRWXU).unwrap();
+    let start = |url: &str| {
+        let mut command = leaselock(url, sandbox.files());
+        Running::start(command.env("SSL_CERT_FILE", &roots).args(["run", "x", "--", "true"]))
+    };
+
+    assert_code(&start(&sandbox.url).output(), 0);
+    assert_code(&start(http.as_str()).output(), 0);
+
+    let _https = start(&http.as_str().replace("http://", "https://"));
+    let mut writer = File::options();
+    writer.write(true).custom_flags(OFlag::O_NONBLOCK.bits());
+    wait_until("a reader of the roots", || writer.open(&roots).is_ok());
 }

@@ -138,7 +138,7 @@ pub(crate) fn endpoint(text: &str, mut options: OpenOptions) -> Result<Option<En
 pub(crate) fn lacks_root_certificates(text: &str, variables: &Variables) -> bool {
     #[cfg(feature = "__http")]
     if Url::parse(text).is_ok_and(|url| !matches!(url.scheme(), "file" | "memory")) {
-        return cloud::http::certificates::RootFiles::are_missing(variables);
+        return cloud::http::certificates::are_missing(variables);
     }
     false
 }

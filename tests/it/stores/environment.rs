@@ -391,6 +391,20 @@ async fn given_certificates_are_trusted_beside_those_that_the_variables_name() {
     read(late).await.expect("reads");
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+#[ignore = "needs openssl"]
+async fn plain_http_loads_the_roots_for_a_proxy_with_tls() {
+    let folder = make_authorities();
+    let (bypassed, proxy) = (Server::start().await, start_with_tls(folder.path()).await);
+    let roots = folder.path().join("one/ca.pem");
+    let builder = amazon(&bypassed.url(), &[("SSL_CERT_FILE", text(&roots))]);
+
+    read(builder.option("proxy_url", proxy)).await.expect("reads");
+
+    assert!(!bypassed.has_seen("x.lock"));
+}
+
 /// The test reruns itself in a mount namespace with a different `/etc/ssl/certs`. That process also
 /// has an environment variable that names the wrong authority, which the store must not see.
 #[cfg(target_os = "linux")]

@@ -32,7 +32,6 @@ use object_store::client::{
 };
 use proto::types::error::{Error, ErrorKind, chain, with_causes};
 
-use crate::cloud::http::certificates::SystemRoots;
 use crate::cloud::http::clients::{HttpClients, Route};
 use crate::cloud::http::options::CONNECT_TIMEOUT;
 use crate::cloud::http::{body, quoted_secrets};
@@ -287,8 +286,7 @@ impl CredentialClient {
             options = options.with_connect_timeout(CONNECT_TIMEOUT);
         }
         let is_https = request.uri().scheme_str() == Some("https");
-        let roots = if is_https { SystemRoots::All } else { SystemRoots::None };
-        let route = Route { is_https, is_direct: is_direct(request), roots };
+        let route = Route { is_https, is_direct: is_direct(request), needs_roots: is_https };
         let client = self.connector.clients.make(&options, route);
         client.map_err(|error| HttpError::new(HttpErrorKind::Connect, error))
     }

@@ -21,21 +21,17 @@ const MAX_FILE_SIZE: u64 = 16 << 20;
 pub(in crate::cloud) struct CaSource {
     path: PathBuf,
     is_folder: bool,
-    /// The setting that names it, such as `SSL_CERT_FILE`. `None` for the system's own locations.
-    origin: Option<String>,
+    /// The setting that names it, such as `SSL_CERT_FILE`.
+    origin: String,
 }
 
 impl CaSource {
     pub(in crate::cloud) fn file(path: PathBuf, origin: &str) -> Self {
-        Self { path: trimmed(path), is_folder: false, origin: Some(origin.to_owned()) }
+        Self { path: trimmed(path), is_folder: false, origin: origin.to_owned() }
     }
 
     pub(super) fn folder(path: PathBuf, origin: &str) -> Self {
         Self { is_folder: true, ..Self::file(path, origin) }
-    }
-
-    pub(super) fn of_system(path: PathBuf) -> Self {
-        Self { is_folder: path.is_dir(), path, origin: None }
     }
 
     /// Whether there is a non-empty file here. Doesn't read it.
@@ -60,7 +56,7 @@ impl CaSource {
     /// Says what is wrong with a source that the user named, or returns `None` if nothing is. Quotes
     /// none of its content, which may include a private key.
     pub(super) fn fault(&self) -> Option<String> {
-        let origin = self.origin.as_ref()?;
+        let origin = &self.origin;
         let path = self.path.to_string_lossy();
         if path.contains("-----BEGIN") || path.contains('\n') {
             return Some(format!("{origin} holds text instead of the path of a file"));
@@ -107,7 +103,7 @@ pub(super) fn certificates_in(bytes: &[u8]) -> Vec<CertificateDer<'static>> {
     found
 }
 
-fn is_certificate(der: &CertificateDer<'_>) -> bool {
+pub(super) fn is_certificate(der: &CertificateDer<'_>) -> bool {
     RootCertStore::empty().add(der[..].into()).is_ok()
 }
 

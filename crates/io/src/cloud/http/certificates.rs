@@ -1,21 +1,19 @@
 //! Loads the root certificates that a store trusts, from the system and from the caller.
 //!
 //! On macOS, Windows and Android, the operating system verifies server certificates. Elsewhere, the
-//! roots are stored in files. The HTTP client could load those itself, but it would locate them
-//! through the process's environment variables instead of the store's, and would always read all of
-//! them.
+//! roots are stored in files. The HTTP client could load those itself, but like
+//! `rustls_native_certs::load_native_certs`, it would locate them through the process's environment
+//! variables instead of the store's.
 //!
-//! `rustls_native_certs::load_certs_from_paths` is no substitute. It skips a user's file that has a
-//! byte order mark or is in UTF-16. And reading the directories as well as the bundle makes a cold
-//! start about a fifth slower on a host that sets both `SSL_CERT_FILE` and `SSL_CERT_DIR`.
+//! We read a file that the user names ourselves, because `rustls-native-certs` skips one that has a
+//! byte order mark or is in UTF-16.
 
-use std::path::PathBuf;
-
+use openssl_probe::candidate_cert_dirs;
 use proto::types::error::{Error, ErrorKind, Result};
 use reqwest::Certificate;
 use rustls::pki_types::CertificateDer;
 
-use crate::cloud::http::ca_files::{CaSource, certificates_in};
+use crate::cloud::http::ca_files::{CaSource, certificates_in, is_certificate};
 use crate::config::text_file;
 use crate::runtime::variables::Variables;
 
@@ -23,86 +21,37 @@ use crate::runtime::variables::Variables;
 pub(super) const ROOTS_ARE_FILES: bool =
     cfg!(all(unix, not(any(target_vendor = "apple", target_os = "android"))));
 
-/// Known locations of the system's *bundle*, a single file that contains all its roots.
-const BUNDLES: [&str; 10] = [
-    "/etc/ssl/certs/ca-certificates.crt",                // Debian
-    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem", // Red Hat, Amazon Linux
-    "/etc/pki/tls/certs/ca-bundle.crt",                  // their older versions
-    "/etc/ssl/ca-bundle.pem",                            // SUSE
-    "/etc/ssl/cert.pem",                                 // Alpine, OpenBSD
-    "/usr/local/etc/ssl/cert.pem",                       // FreeBSD
-    "/usr/local/share/certs/ca-root-nss.crt",            // DragonFly
-    "/etc/openssl/certs/ca-certificates.crt",            // NetBSD
-    "/etc/certs/ca-certificates.crt",                    // Solaris
-    "/etc/ssl/cacert.pem",                               // OmniOS
-];
-
-/// Which of the system's root certificates to load for a client. Loading them takes most of the
-/// time needed to create a client, so we load only what's necessary.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::cloud) enum SystemRoots {
-    /// For plain HTTP.
-    None,
-    /// Only the bundle, if there is one. The certificate directories usually duplicate it across
-    /// hundreds of files.
-    Usual,
-    All,
+/// Whether this system needs root certificate files but has none. This is fast, because it doesn't
+/// read any of the files.
+pub fn are_missing(variables: &Variables) -> bool {
+    let mut sources = named_sources(variables);
+    if sources.is_empty() {
+        sources.extend(candidate_cert_dirs().map(|dir| CaSource::folder(dir.into(), "the system")));
+    }
+    ROOTS_ARE_FILES && !sources.iter().any(CaSource::has_content)
 }
 
-/// The locations of the system's root certificates.
-#[derive(Debug)]
-pub struct RootFiles {
-    bundle: Option<CaSource>,
-    folders: Vec<CaSource>,
+/// Loads the system's roots, or the [ones that replace them](named_sources). Skips unusable files
+/// and certificates.
+pub(super) fn of_system(variables: &Variables) -> Vec<Certificate> {
+    let named = named_sources(variables);
+    if !named.is_empty() {
+        return for_client(named.iter().flat_map(CaSource::certificates).collect());
+    }
+    let load = |dir| rustls_native_certs::load_certs_from_paths(None, Some(dir)).certs;
+    for_client(candidate_cert_dirs().flat_map(load).filter(is_certificate).collect())
 }
 
-impl RootFiles {
-    /// Uses `SSL_CERT_FILE` and `SSL_CERT_DIR`, or the default locations if neither is set.
-    fn find(variables: &Variables) -> Self {
-        let bundle = variables.path("SSL_CERT_FILE");
-        let folders = variables.path("SSL_CERT_DIR");
-        if bundle.is_some() || folders.is_some() {
-            let folders = folders.iter().flat_map(std::env::split_paths);
-            return Self {
-                bundle: bundle.map(|path| CaSource::file(path, "SSL_CERT_FILE")),
-                folders: folders.map(|path| CaSource::folder(path, "SSL_CERT_DIR")).collect(),
-            };
-        }
-        let mut bundles = BUNDLES.into_iter().map(PathBuf::from).map(CaSource::of_system);
-        let folders = openssl_probe::candidate_cert_dirs().map(PathBuf::from);
-        Self {
-            bundle: bundles.find(CaSource::has_content),
-            folders: folders.map(CaSource::of_system).collect(),
-        }
+/// Returns the file in `SSL_CERT_FILE` and the directories in `SSL_CERT_DIR`, on a system where they
+/// replace the default locations.
+pub(super) fn named_sources(variables: &Variables) -> Vec<CaSource> {
+    if !ROOTS_ARE_FILES {
+        return Vec::new();
     }
-
-    /// Whether this system needs root certificate files but has none. This is fast, because it
-    /// doesn't read any of the files.
-    pub fn are_missing(variables: &Variables) -> bool {
-        ROOTS_ARE_FILES && !Self::sources(variables).iter().any(CaSource::has_content)
-    }
-
-    /// Returns the files and directories that we would read.
-    pub(super) fn sources(variables: &Variables) -> Vec<CaSource> {
-        if !ROOTS_ARE_FILES {
-            return Vec::new();
-        }
-        let Self { bundle, folders } = Self::find(variables);
-        bundle.into_iter().chain(folders).collect()
-    }
-
-    /// Loads the `wanted` roots, skipping unusable files and certificates.
-    pub(super) fn read(variables: &Variables, wanted: SystemRoots) -> Vec<Certificate> {
-        if wanted == SystemRoots::None {
-            return Vec::new();
-        }
-        let files = Self::find(variables);
-        let mut roots: Vec<_> = files.bundle.iter().flat_map(CaSource::certificates).collect();
-        if wanted == SystemRoots::All || roots.is_empty() {
-            roots.extend(files.folders.iter().flat_map(CaSource::certificates));
-        }
-        for_client(roots)
-    }
+    let file = variables.path("SSL_CERT_FILE").map(|path| CaSource::file(path, "SSL_CERT_FILE"));
+    let dirs = variables.path("SSL_CERT_DIR");
+    let dirs = dirs.iter().flat_map(std::env::split_paths);
+    file.into_iter().chain(dirs.map(|path| CaSource::folder(path, "SSL_CERT_DIR"))).collect()
 }
 
 /// Parses the caller's root certificates. Each of `texts` is in PEM format.

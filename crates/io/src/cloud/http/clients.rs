@@ -19,7 +19,7 @@ use proto::types::error::{Error, ErrorKind, Result, with_causes};
 use reqwest::{Certificate, ClientBuilder, NoProxy, Proxy, redirect};
 
 use crate::cloud::http::ca_files::CaSource;
-use crate::cloud::http::certificates::{self, ROOTS_ARE_FILES, RootFiles, SystemRoots};
+use crate::cloud::http::certificates::{self, ROOTS_ARE_FILES};
 use crate::cloud::http::late_connections::LateConnections;
 use crate::cloud::http::options::{self, InvalidOption, is_on};
 use crate::cloud::http::proxy::{self, ProxyVariable};
@@ -46,7 +46,8 @@ pub(in crate::cloud) struct Route {
     pub(in crate::cloud) is_https: bool,
     /// Whether requests must bypass all proxies, including one set in the options.
     pub(in crate::cloud) is_direct: bool,
-    pub(in crate::cloud) roots: SystemRoots,
+    /// Whether to load the root certificates, which takes most of the time needed to create a client.
+    pub(in crate::cloud) needs_roots: bool,
 }
 
 impl HttpClients {
@@ -101,7 +102,7 @@ impl HttpClients {
         let builder = ClientBuilder::new().redirect(redirect::Policy::none());
         let builder = options::apply(builder, options)?;
         let builder = self.with_proxy(builder, options, route)?;
-        let mut builder = self.with_roots(builder, options, route.roots)?;
+        let mut builder = self.with_roots(builder, options, route)?;
         if let Some(late_connections) = &self.late_connections {
             builder = builder.connector_layer(late_connections.clone());
         }
@@ -158,14 +159,13 @@ impl HttpClients {
         &self,
         builder: ClientBuilder,
         options: &ClientOptions,
-        wanted: SystemRoots,
+        route: Route,
     ) -> object_store::Result<ClientBuilder> {
         let mut roots = Vec::new();
         if let Some(text) = options.get_config_value(&ClientConfigKey::ProxyCaCertificate) {
             roots.push(Certificate::from_pem(text.as_bytes()).map_err(client_error)?);
         }
-        if wanted == SystemRoots::None || is_on(options, ClientConfigKey::AllowInvalidCertificates)?
-        {
+        if !route.needs_roots || is_on(options, ClientConfigKey::AllowInvalidCertificates)? {
             return Ok(builder.tls_certs_only(roots));
         }
 
@@ -180,7 +180,7 @@ impl HttpClients {
             return Ok(builder.tls_certs_merge(roots));
         }
 
-        roots.extend(RootFiles::read(&self.variables, wanted));
+        roots.extend(certificates::of_system(&self.variables));
         if roots.is_empty() {
             return Err(object_store::Error::Generic {
                 store: "TLS",
@@ -209,8 +209,8 @@ impl HttpClients {
 
     /// Says what is wrong with the CA files that the user named, or returns `None` if nothing is.
     fn ca_fault(&self) -> Option<String> {
-        let of_system = RootFiles::sources(&self.variables);
-        let sources = self.ca_file.iter().chain(&of_system);
+        let named = certificates::named_sources(&self.variables);
+        let sources = self.ca_file.iter().chain(&named);
         let faults: Vec<_> = sources.filter_map(CaSource::fault).collect();
         if faults.is_empty() { None } else { Some(faults.join(", and ")) }
     }

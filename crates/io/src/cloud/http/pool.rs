@@ -22,7 +22,6 @@ use object_store::client::{
 };
 use proto::types::error::{Error, with_causes};
 
-use crate::cloud::http::certificates::SystemRoots;
 use crate::cloud::http::clients::{HttpClients, Route};
 use crate::cloud::http::compression::{is_object_read, restore_length, was_unpacked};
 use crate::cloud::http::late_connections::{LateConnections, track_request};
@@ -50,7 +49,7 @@ pub(super) struct Connections {
     /// Set once we know that some requests use HTTPS. Never cleared.
     is_https: AtomicBool,
     /// Set once a handshake has failed with a certificate error. Never cleared.
-    needs_all_roots: AtomicBool,
+    was_untrusted: AtomicBool,
     current: Mutex<Pool>,
 }
 
@@ -110,7 +109,7 @@ impl Connections {
             options,
             clock,
             is_https: is_https.into(),
-            needs_all_roots: false.into(),
+            was_untrusted: false.into(),
             current,
         })
     }
@@ -128,11 +127,10 @@ impl Connections {
 
         match self.attempt(request.clone()).await {
             // The handshake failed, so the request wasn't sent and is safe to retry. `attempt` has
-            // marked the pool as stale, so the retry uses a new pool with all the roots freshly
-            // loaded. The first pool had only the usual roots, or none for plain HTTP (which can
-            // still need TLS because of a proxy).
+            // marked the pool as stale, so the retry uses a new pool with freshly loaded roots. A
+            // pool for plain HTTP had none, but can still need TLS because of a proxy.
             Err(error) if is_untrusted_certificate(&error) => {
-                self.set_flag(&self.needs_all_roots);
+                self.set_flag(&self.was_untrusted);
                 self.attempt(request.clone()).await
             }
             result => result,
@@ -208,8 +206,8 @@ impl Connections {
         let mut current = self.current.lock();
         if current.is_stale.load(Ordering::Relaxed) {
             let is_https = self.is_https.load(Ordering::Relaxed);
-            let needs_all_roots = self.needs_all_roots.load(Ordering::Relaxed);
-            match self.clients.make(&self.options, route(is_https, needs_all_roots)) {
+            let was_untrusted = self.was_untrusted.load(Ordering::Relaxed);
+            match self.clients.make(&self.options, route(is_https, was_untrusted)) {
                 Ok(client) => *current = Pool::new(client, current.late_connections.clone()),
                 // The certificate file may be half written. Keep using the old pool for now. It
                 // stays stale, so the next request tries to replace it again.
@@ -301,17 +299,8 @@ async fn receive(client: &HttpClient, request: HttpRequest) -> Result<HttpRespon
     Ok(HttpResponse::from_parts(head, body.to_bytes().into()))
 }
 
-/// Returns the route for a pool, with only the root certificates that it's known to need, because
-/// they're slow to load.
-fn route(is_https: bool, needs_all_roots: bool) -> Route {
-    let roots = if needs_all_roots {
-        SystemRoots::All
-    } else if is_https {
-        SystemRoots::Usual
-    } else {
-        SystemRoots::None
-    };
-    Route { is_https, is_direct: false, roots }
+fn route(is_https: bool, was_untrusted: bool) -> Route {
+    Route { is_https, is_direct: false, needs_roots: is_https || was_untrusted }
 }
 
 /// Whether the connection was closed before the whole response arrived. The server may have
