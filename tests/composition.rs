@@ -1,8 +1,7 @@
 //! Checks that the tools compose in the ways users need: nested, in spawned tasks, and with work
 //! that borrows.
 //!
-//! This is a separate test binary so that it gets the compiler's default `recursion_limit`. It uses
-//! only leaselock, tokio and tracing, because `./test oldest-versions` builds it too.
+//! This is a separate test binary so that it gets the compiler's default `recursion_limit`.
 
 use std::hint::black_box;
 use std::io;

@@ -3,10 +3,12 @@
 //! `format_1.json` has the objects that commit 5d9bb861 left in an S3 bucket, and a handle file.
 //! `write_old_store.py` wrote it, and shows how each object came about. **Never regenerate or edit
 //! that file.** It stands for data that users already have, so if a test here fails, fix the code.
-//! A new format adds a new file, with its own tests.
+//! A later version adds a new file, with its own tests, as in [`b2df7ab7`].
 //!
 //! Each test starts in virtual time, just after the last object was written. No crashed
 //! process's lease or ticket has expired by then.
+
+mod b2df7ab7;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -38,6 +40,7 @@ static OLD: LazyLock<OldStore> =
 #[derive(Deserialize)]
 struct OldStore {
     /// The text of the file that `leaselock acquire --handle` wrote.
+    #[serde(default)]
     handle: String,
     objects: Vec<OldObject>,
 }
@@ -47,6 +50,8 @@ struct OldObject {
     key: String,
     /// The Last-Modified time, in Unix seconds.
     modified: i64,
+    /// Not every file has these.
+    etag: Option<String>,
     metadata: BTreeMap<String, String>,
     body: String,
 }
@@ -60,17 +65,7 @@ struct Handle {
 
 #[tokio::test(start_paused = true)]
 async fn every_record_is_readable() {
-    let (_world, store) = open().await;
-
-    let records: Vec<_> = store.listing("").records().try_collect().await.expect("lists");
-
-    let stored = OLD.objects.iter().filter(|object| object.key.ends_with(".lock"));
-    assert_eq!(records.len(), stored.count());
-    for record in &records {
-        assert_eq!(record.problem, None, "{}", record.name);
-    }
-    let internal = records.iter().filter(|record| leaselock::is_internal_name(&record.name));
-    assert_eq!(internal.count(), 5, "two markers, two outputs and the batch's record");
+    assert_eq!(read_all(&OLD).await, 5, "two markers, two outputs and the batch's record");
 }
 
 #[tokio::test(start_paused = true)]
@@ -189,7 +184,7 @@ async fn quorum_continues_from_its_members() {
     let mut members = vec![store];
     for _ in 0..2 {
         let member = world.with_another_bucket();
-        load(&member).await;
+        load(&member, &OLD).await;
         members.push(member.process().await);
     }
     let quorum = Quorum::new(members).expect("is a quorum");
@@ -392,19 +387,37 @@ async fn cached_pass_skips_the_store_check() {
     let _guard = store.lock("writer").try_acquire().await.expect("needs no check");
 }
 
+/// Asserts that every record is readable, and returns how many have internal names.
+async fn read_all(old: &OldStore) -> usize {
+    let (_world, store) = open_with(old).await;
+
+    let records: Vec<_> = store.listing("").records().try_collect().await.expect("lists");
+
+    let stored = old.objects.iter().filter(|object| object.key.ends_with(".lock"));
+    assert_eq!(records.len(), stored.count());
+    for record in &records {
+        assert_eq!(record.problem, None, "{}", record.name);
+    }
+    records.iter().filter(|record| leaselock::is_internal_name(&record.name)).count()
+}
+
 /// Returns a world that has the old objects, and a process in it.
 async fn open() -> (World, Store) {
-    let last_write = OLD.objects.iter().map(|object| object.modified).max().expect("has objects");
+    open_with(&OLD).await
+}
+
+async fn open_with(old: &OldStore) -> (World, Store) {
+    let last_write = old.objects.iter().map(|object| object.modified).max().expect("has objects");
     let world = World::with_clock(clock_at(last_write + 1));
-    load(&world).await;
+    load(&world, old).await;
     let store = world.process().await;
     (world, store)
 }
 
-/// Puts the old objects into the world's bucket, with their metadata and Last-Modified times.
-async fn load(world: &World) {
+/// Puts the old objects into the world's bucket, with their metadata, ETags and Last-Modified times.
+async fn load(world: &World, old: &OldStore) {
     world.bucket.configure(|profile| profile.versions_are_digests = true);
-    for object in &OLD.objects {
+    for object in &old.objects {
         let mut options = PutOptions::default();
         for (name, value) in &object.metadata {
             options
@@ -414,6 +427,9 @@ async fn load(world: &World) {
         let key = Path::parse(&object.key).expect("is a key");
         world.bucket.stamp_by(&clock_at(object.modified));
         world.bucket.put_opts(&key, object.body.clone().into(), options).await.expect("puts");
+        if let Some(etag) = &object.etag {
+            world.bucket.set_etag(&key, etag);
+        }
     }
     world.bucket.stamp_by(&world.clock);
 }

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Fills a store with every kind of object that commit 5d9bb861 writes, and prints them as JSON for `old_store.rs`.
 
-This script wrote `format_1.json`. Never regenerate that file: copy this script to write another one.
+This script wrote `format_1.json`. Never regenerate that file.
 
 Build the CLI and the Python package of that commit, and activate the environment that has the package:
 
@@ -17,79 +17,17 @@ Then run this script on Linux, with `curl`, `ip` and `minio` on PATH:
 The namespaces keep the host's name out of the data, give MinIO a private port, and end any process that's left over.
 """
 
-import contextlib
 import json
 import os
 import signal
-import socket
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable
-from email.utils import parsedate_to_datetime
 from pathlib import Path
-from typing import Any
-from urllib.parse import quote
-from xml.etree import ElementTree
 
 import leaselock
-
-ADDRESS = "127.0.0.1:9000"
-BUCKET = f"http://{ADDRESS}/locks"
-STORE = "s3://locks"
-USER, PASSWORD = "fixture", "fixture-password"
-OWNER = "old"
-
-
-def s3(url: str, *options: str) -> bytes:
-    """Sends a signed request with curl, so that the objects aren't read by the code that wrote them."""
-    signing = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"{USER}:{PASSWORD}"]
-    unsigned_body = ["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
-    return subprocess.check_output(["curl", "--silent", "--fail", *signing, *unsigned_body, *options, url])
-
-
-def keys() -> list[str]:
-    listing = ElementTree.fromstring(s3(BUCKET))
-    return [key.text or "" for key in listing.iterfind("{*}Contents/{*}Key")]
-
-
-def download(key: str) -> dict[str, Any]:
-    head, body = s3(f"{BUCKET}/{quote(key)}", "--include").decode().split("\r\n\r\n", 1)
-    fields = (line.split(": ", 1) for line in head.splitlines()[1:])
-    headers = {name.lower(): value for name, value in fields}
-    prefix = "x-amz-meta-"
-    return {
-        "key": key,
-        "modified": int(parsedate_to_datetime(headers["last-modified"]).timestamp()),
-        "metadata": {name.removeprefix(prefix): value for name, value in headers.items() if name.startswith(prefix)},
-        "body": body,
-    }
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while time.monotonic() < deadline:
-        with contextlib.suppress(subprocess.CalledProcessError):
-            if condition():
-                return
-        time.sleep(0.1)
-    raise TimeoutError(condition)
-
-
-class Cli:
-    """The old CLI."""
-
-    def __init__(self, program: str) -> None:
-        self.program = program
-
-    def command(self, subcommand: str, *arguments: str) -> list[str]:
-        owner = ["--owner", OWNER] if subcommand in ("run", "each", "elect", "acquire") else []
-        return [self.program, subcommand, *owner, *arguments]
-
-    def call(self, *arguments: str, expect: int = 0, stdin: str = "") -> None:
-        result = subprocess.run(self.command(*arguments), input=stdin, text=True, stdout=sys.stderr, check=False)
-        assert result.returncode == expect, result
+from old_bucket import ADDRESS, OWNER, STORE, Cli, download, empty_bucket, keys, s3, wait_until
 
 
 def crash(acquire: Callable[[leaselock.Store], object], is_stored: Callable[[], object]) -> None:
@@ -208,40 +146,14 @@ def write_with_the_package() -> None:
 def main() -> None:
     if os.getpid() != 1:
         sys.exit(__doc__)
-    cli = Cli(str(Path(sys.argv[1]).resolve()))
-    socket.sethostname("worker-1")
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-
-    with tempfile.TemporaryDirectory() as scratch, contextlib.chdir(scratch):
-        path = os.environ["PATH"]
-        os.environ.clear()
-        os.environ.update(
-            PATH=path,
-            HOME=scratch,
-            USER=OWNER,
-            LEASELOCK_STORE=STORE,
-            AWS_ENDPOINT=f"http://{ADDRESS}",
-            AWS_ALLOW_HTTP="true",
-            AWS_REGION="us-east-1",
-            AWS_ACCESS_KEY_ID=USER,
-            AWS_SECRET_ACCESS_KEY=PASSWORD,
-            MINIO_ROOT_USER=USER,
-            MINIO_ROOT_PASSWORD=PASSWORD,
-            MINIO_BROWSER="off",
-            MINIO_UPDATE="off",
-        )
-        minio = subprocess.Popen(["minio", "server", "--quiet", "--address", ADDRESS, "drive"], stdout=sys.stderr)
-        try:
-            wait_until(lambda: s3(BUCKET, "--request", "PUT") == b"")
-            write_work(cli)
-            write_crashes(cli)
-            # This lease's token is below the one that claims the fenced objects.
-            cli.call("acquire", "--ttl", "1h", "--handle", "handle.json", "deploy")
-            write_with_the_package()
-            store = {"handle": Path("handle.json").read_text(), "objects": [download(key) for key in keys()]}
-        finally:
-            minio.kill()
-            minio.wait()
+    cli = Cli(sys.argv[1])
+    with empty_bucket():
+        write_work(cli)
+        write_crashes(cli)
+        # This lease's token is below the one that claims the fenced objects.
+        cli.call("acquire", "--ttl", "1h", "--handle", "handle.json", "deploy")
+        write_with_the_package()
+        store = {"handle": Path("handle.json").read_text(), "objects": [download(key) for key in keys()]}
     print(json.dumps(store, indent=1))
 
 

@@ -132,6 +132,12 @@ impl Bucket {
         self.server().state().clock = Some(Arc::new(clock.clone()));
     }
 
+    /// Gives the object at `key` this ETag, until it's next written. Needs
+    /// [`Profile::versions_are_digests`].
+    pub fn set_etag(&self, key: &Path, etag: &str) {
+        self.server().state().set_digest(key, etag);
+    }
+
     /// Makes the server use `clock`, and sets its [`Limits::write_interval`].
     pub fn limit_writes(&self, clock: &(impl Clock + Clone), interval: Duration) {
         self.stamp_by(clock);

@@ -329,6 +329,10 @@ impl State {
         }
     }
 
+    pub(super) fn set_digest(&mut self, key: &Path, digest: &str) {
+        self.labels.get_mut(key).expect("the object exists").digest = Some(digest.to_owned());
+    }
+
     /// Rewrites the object's metadata to what a read should report.
     fn relabel(&self, object: &mut ObjectMeta) {
         let Some(label) = self.labels.get(&object.location) else { return };
