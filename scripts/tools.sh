@@ -123,7 +123,7 @@ from_crates() { # crate version options-of-cargo…
     PATH=$folder/bin:$PATH
 }
 
-pinned_maturin=maturin==1.16.0
+pinned_maturin=maturin==1.17.3
 
 # Installs the tools that compile release packages. Zig links them for old glibc, musl and other architectures.
 install_build_tools() {

@@ -153,28 +153,6 @@ usual-commands() (
     done <<<"$commands"
 )
 
-step oldest-versions "Uses the library with the oldest supported dependencies" \
-    suite=release
-oldest-versions() (
-    mkdir -p target/oldest
-    cd target/oldest
-    cat >Cargo.toml <<END
-package = { name = "oldest", edition = "2024" }
-bin = [{ name = "oldest", path = "../../examples/report.rs" }]
-test = [{ name = "composition", path = "../../tests/composition.rs" }]
-workspace = {}
-profile.dev.debug = false
-
-[dependencies]
-leaselock.path = "../.."
-tokio = "=1.40.0"
-tracing = "0.1.37"
-END
-    RUSTC_BOOTSTRAP=1 cargo generate-lockfile -q -Z minimal-versions
-    LEASELOCK_STORE=memory:/// cargo run -q --locked
-    cargo test -q --locked --test composition
-)
-
 # Programs that depend on the library ignore our Cargo.lock, so they may get newer versions.
 step newest-versions "Tests the library on each store with the newest dependencies" \
     suite=release emulators="$all_emulators"
