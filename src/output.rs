@@ -24,11 +24,8 @@ use serde::{Deserialize, Serialize};
 use crate::inspect::LockInfo;
 use crate::lock::Lock;
 use crate::lock::readable::inspect_readable;
-use crate::once::Run;
+use crate::once::{InternalName, Run};
 use crate::store::Store;
-
-/// Appended to a job's name to form the name of its output record.
-pub(crate) const SUFFIX: &str = "/=output";
 
 /// The stored output of one job. Create one with [`Store::output`](crate::Store::output).
 #[derive(Clone)]
@@ -145,7 +142,8 @@ impl Output {
         // - There are no hand-offs, because after one we might not have seen the latest payload.
         let mut options = crate::lease::options::LockOptions::new();
         options.is_internal = true;
-        let lock = self.store.lock(format!("{}{SUFFIX}", self.name)).options(options);
+        let lock =
+            self.store.lock(InternalName::Output { job: &self.name }.to_string()).options(options);
         lock.ttl(Self::TIME_LIMIT / 2).queue(false).local_handoff(false)
     }
 

@@ -19,7 +19,7 @@ use crate::each::skim::{self, Entry};
 use crate::each::summary::done_until;
 use crate::each::survey::{Survey, read_items};
 use crate::inspect::{EndReason, LockInfo, Owner};
-use crate::output::{self, Output};
+use crate::output::Output;
 use crate::store::Store;
 
 /// The status of a batch, computed from its records by [`Each::inspect`](super::Each::inspect).
@@ -76,8 +76,7 @@ pub(super) async fn count(settings: &Settings) -> Result<Option<BatchInfo>> {
     let Settings { store, prefix, .. } = settings.clone();
     let folder = format!("{prefix}/");
     let entries: Vec<_> = store.listing(&folder).names().map_ok(Entry::new).try_collect().await?;
-    let keys_with_output: HashSet<_> =
-        entries.iter().filter_map(|entry| entry.name.strip_suffix(output::SUFFIX)).collect();
+    let keys_with_output: HashSet<_> = entries.iter().filter_map(Entry::job_of_output).collect();
 
     // Any summary will do, because a plain hold doesn't change how a success is counted.
     let mut is_done = skim::find_done(&store, &own_record, &entries, |_| true).await?;

@@ -4,9 +4,8 @@
 //! [escaped](crate::escape) text, and the batch's own record is `=batch`. No item can have that
 //! name, because `escape` follows an `=` with two upper-case hexadecimal digits.
 
+use crate::once::InternalName;
 use crate::storage::key::escape::escape;
-
-pub(super) const BATCH: &str = "=batch";
 
 /// The part of a batch that a record's name refers to. See [`Part::of`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,17 +33,16 @@ impl Part {
     /// assert_eq!(Part::of("import/7/shop=2017.csv"), Some(("import/7", item)));
     /// ```
     pub fn of(name: &str) -> Option<(&str, Self)> {
+        if let Some(InternalName::Batch { prefix }) = InternalName::parse(name) {
+            return Some((prefix, Self::Batch));
+        }
         let (prefix, last) = name.rsplit_once('/')?;
-        let part = match last {
-            BATCH => Self::Batch,
-            _ => Self::Item(item_in(last)?),
-        };
-        Some((prefix, part))
+        Some((prefix, Self::Item(item_in(last)?)))
     }
 }
 
 pub(super) fn batch_key(prefix: &str) -> String {
-    format!("{prefix}/{BATCH}")
+    InternalName::Batch { prefix }.to_string()
 }
 
 /// Reverses [`escape`]. Returns only the beginning of a truncated item, and `None` if `escaped`

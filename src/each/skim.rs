@@ -15,14 +15,14 @@ use futures::{StreamExt, TryStreamExt};
 use proto::types::error::Result;
 
 use crate::each::items::Index;
-use crate::each::names::{BATCH, batch_key};
+use crate::each::names::batch_key;
 use crate::each::record::{Notes, Plan};
 use crate::each::segments::{ListedRecord, Listing};
 use crate::each::settings::CONCURRENT_READS;
 use crate::each::summary::Summary;
 use crate::each::survey::latest_time;
 use crate::inspect::{ListedName, LockInfo, LockState};
-use crate::output;
+use crate::once::InternalName;
 use crate::store::Store;
 
 /// The number of names in a window that doesn't end inside a batch.
@@ -97,12 +97,20 @@ impl Entry {
 
     /// Returns the batch's prefix, if this is a batch's own record.
     fn batch(&self) -> Option<&str> {
-        self.name.strip_suffix(BATCH)?.strip_suffix('/')
+        let InternalName::Batch { prefix } = InternalName::parse(&self.name)? else { return None };
+        Some(prefix)
+    }
+
+    /// Returns the job's name, if this is the record of its stored output.
+    pub(super) fn job_of_output(&self) -> Option<&str> {
+        let InternalName::Output { job } = InternalName::parse(&self.name)? else { return None };
+        Some(job)
     }
 
     /// Whether this is directly below `prefix`, and isn't a batch's own record.
     pub(super) fn is_item_of(&self, prefix: &str) -> bool {
-        self.name.rsplit_once('/').is_some_and(|(folder, last)| folder == prefix && last != BATCH)
+        self.name.rsplit_once('/').is_some_and(|(folder, _)| folder == prefix)
+            && self.batch().is_none()
     }
 }
 
@@ -192,7 +200,7 @@ async fn sift(
     let (mut done, mut old, mut names) = (0, 0, Vec::new());
     for (entry, verdict) in window.into_iter().zip(verdicts) {
         match verdict {
-            _ if entry.name.ends_with(output::SUFFIX) => {}
+            _ if entry.job_of_output().is_some() => {}
             Verdict::Read => names.push(entry.name),
             Verdict::Done => done += 1,
             Verdict::Old => old += 1,

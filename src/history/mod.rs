@@ -1,8 +1,6 @@
 //! The combined history of many locks and keys, as returned by
 //! [`Listing::history`](crate::Listing::history).
 
-pub(crate) mod internal;
-
 use std::collections::{BTreeMap, HashSet};
 use std::time::SystemTime;
 
@@ -12,8 +10,8 @@ use proto::types::error::Result;
 use serde::Serialize;
 
 use crate::each::{Each, Part};
-use crate::history::internal::is_internal_name;
 use crate::inspect::{EndReason, HolderInfo, Kind, LockInfo, LockState, PastHolder};
+use crate::once::is_internal_name;
 use crate::store::Store;
 
 /// If a folder has more keys than this, we check whether it's a batch. The listing can miss a

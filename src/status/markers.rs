@@ -3,11 +3,11 @@
 use proto::types::error::{ErrorKind, Result};
 
 use crate::lock::readable::inspect_readable;
-use crate::once::JOBS_FOLDER;
+use crate::once::InternalName;
 use crate::store::Store;
 
 pub(super) fn marker_of(name: &str) -> String {
-    format!("{JOBS_FOLDER}{name}")
+    InternalName::Marker { job: name }.to_string()
 }
 
 /// Whether `name` is a scheduled job that hasn't been retired.

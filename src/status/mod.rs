@@ -25,7 +25,7 @@ use proto::types::error::{Error, ErrorKind, Result};
 use crate::each::Each;
 use crate::inspect::{Kind, ListedName, LockInfo, LockState};
 use crate::lock::readable::inspect_readable;
-use crate::once::{Forget, JOBS_FOLDER};
+use crate::once::{Forget, InternalName};
 use crate::output::Output;
 use crate::status::locks::LockChecks;
 use crate::status::markers::{is_marked, marker_of};
@@ -276,8 +276,8 @@ impl StatusQuery {
         let listed: Vec<_> = self.store.listing(marker_of(folder)).names().try_collect().await?;
         let (wait_records, markers): (Vec<_>, Vec<_>) =
             listed.into_iter().partition(|record| waits::job_of(&record.name).is_some());
-        let found: Vec<_> =
-            markers.iter().map(|marker| marker.name[JOBS_FOLDER.len()..].to_owned()).collect();
+        let start = InternalName::JOBS_FOLDER.len();
+        let found: Vec<_> = markers.iter().map(|marker| marker.name[start..].to_owned()).collect();
 
         // Read one folder's jobs at a time, or many folders could queue thousands of requests.
         let _turn = turn.lock().await;

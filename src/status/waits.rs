@@ -28,10 +28,10 @@ use crate::inspect::{ListedName, LockInfo, LockState, Owner, this_host};
 use crate::lease::holding::HeldLock;
 use crate::lease::options::LockOptions;
 use crate::lock::Lock;
-use crate::once::{JOBS_FOLDER, WAIT_SEPARATOR};
+use crate::once::InternalName;
 use crate::status::holds::{Holds, held_for};
 use crate::status::judge::between;
-use crate::status::markers::{is_marked, marker_of};
+use crate::status::markers::is_marked;
 use crate::status::verdict::{JobStatus, Wait};
 use crate::store::Store;
 
@@ -116,7 +116,7 @@ pub fn jobs_of_waiters<'a>(
     locks: &'a [LockInfo],
 ) -> BoxFuture<'a, Result<BTreeMap<HolderId, String>>> {
     Box::pin(async move {
-        let records = list(store, JOBS_FOLDER.to_owned()).await?;
+        let records = list(store, InternalName::JOBS_FOLDER.to_owned()).await?;
         let mut jobs = BTreeMap::new();
         for announcement in read_all(store, records.iter().collect()).await {
             let wanted = locks.iter().filter(|lock| announcement.wanted.locks.contains(&lock.name));
@@ -132,8 +132,8 @@ pub fn jobs_of_waiters<'a>(
 
 /// Returns the name of the job if `record` is the name of a wait record.
 pub(super) fn job_of(record: &str) -> Option<&str> {
-    let (job, slot) = record.strip_prefix(JOBS_FOLDER)?.rsplit_once(WAIT_SEPARATOR)?;
-    slot.parse::<usize>().is_ok().then_some(job)
+    let InternalName::Wait { job, .. } = InternalName::parse(record)? else { return None };
+    Some(job)
 }
 
 /// Adds to each job the locks that it's waiting for. `listed` has the jobs' wait records, or is
@@ -158,7 +158,8 @@ async fn add_to_job(job: &mut JobStatus, store: &Store, listed: Option<&[ListedN
         // Spend a listing only on a job that needs attention.
         None if job.is_ok || job.schedule.is_none() => return,
         None => {
-            own_listing = list(store, folder_of(&job.name)).await.unwrap_or_default();
+            own_listing =
+                list(store, InternalName::wait_folder(&job.name)).await.unwrap_or_default();
             &own_listing
         }
     };
@@ -255,11 +256,7 @@ async fn read(store: &Store, record: &str) -> Option<Announcement> {
 fn wait_record(store: &Store, job: &str, slot: usize) -> Lock {
     let mut options = LockOptions::new();
     options.is_internal = true;
-    store.lock(format!("{}{slot}", folder_of(job))).options(options).ttl(TTL).queue(false)
-}
-
-fn folder_of(job: &str) -> String {
-    marker_of(&format!("{job}{WAIT_SEPARATOR}"))
+    store.lock(InternalName::Wait { job, slot }.to_string()).options(options).ttl(TTL).queue(false)
 }
 
 /// Whether `owner`, whose host a ticket may have truncated, is the process `waiter`.

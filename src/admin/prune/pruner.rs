@@ -23,6 +23,7 @@ use crate::admin::prune::report::{PruneOutcome, PruneProgress, PrunedKind};
 use crate::driver::RecordHandle;
 use crate::driver::client::Client;
 use crate::driver::ticket_probe::{Freshness, TicketProbe};
+use crate::storage::key::internal::InternalName;
 use crate::storage::probes::delete::DeletionCheck;
 use crate::storage::records::delete::Deletion;
 use crate::storage::{RecordStore, key, last_modified};
@@ -126,11 +127,10 @@ impl Pruner {
         Ok(PruneOutcome::Kept(KeptReason::Recent))
     }
 
-    /// Returns the rules for the record at `key`. A wait record's payload and history mean nothing
-    /// once the wait is over.
+    /// Returns the rules for the record at `key`.
     fn rules_for(&self, key: &Path) -> Rules {
         let name = key::record_name(&self.store().prefix, key).unwrap_or_default();
-        if name.starts_with(key::JOBS_FOLDER) && name.contains(key::WAIT_SEPARATOR) {
+        if InternalName::parse(&name).is_some_and(InternalName::is_disposable) {
             Rules { payloads: true, crashes: true, ..self.rules }
         } else {
             self.rules

@@ -18,6 +18,7 @@
 
 mod emoji;
 pub(crate) mod escape;
+pub(crate) mod internal;
 pub(crate) mod unexpanded;
 #[cfg(test)]
 mod vectors;
@@ -47,16 +48,6 @@ const MAX_SEGMENT_BYTES: usize = 255 - ".lock#".len();
 const MAX_PREFIX_BYTES: usize = 256;
 const MAX_PREFIX_SEGMENTS: usize = 32;
 
-/// The folder for *markers*. The marker `=jobs/KEY` indicates that `KEY` is a scheduled job.
-///
-/// Without markers, finding scheduled jobs would mean reading every record in the store. A marker
-/// is itself a key, and is in effect while it has a result. The folder is outside `.leaselock/`,
-/// because a lifecycle rule may delete old objects there.
-pub const JOBS_FOLDER: &str = "=jobs/";
-
-/// Separates a marker's name from a number in the name of a *wait record*, which tells `status`
-/// what the job is waiting for.
-pub const WAIT_SEPARATOR: &str = "/=waiting/";
 /// Name prefixes of scratch objects: for the store check, the two-host check, and time probes.
 const SCRATCH_NAMES: [&str; 3] = ["check-", "meet-", "time-"];
 

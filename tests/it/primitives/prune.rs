@@ -91,7 +91,7 @@ async fn wait_record_is_pruned_despite_its_payload_and_a_crash() {
     let world = new_world();
     let store = new_process(&world).await;
     let mut guards = Vec::new();
-    for name in ["=jobs/nightly/=waiting/0", "own/=waiting/0"] {
+    for name in ["=jobs/nightly/=waiting/0", "=jobs/own/=waiting/room", "own/=waiting/0"] {
         let lock = store.lock(name).payload(Payload::from_json_str("7").expect("is JSON"));
         guards.push(lock.acquire().await.expect("acquires"));
     }
@@ -99,7 +99,7 @@ async fn wait_record_is_pruned_despite_its_payload_and_a_crash() {
 
     let report = prune(&world, options()).await;
     assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1)]));
-    assert_eq!(keys(&world), ["own/=waiting/0.lock"]);
+    assert_eq!(keys(&world), ["=jobs/own/=waiting/room.lock", "own/=waiting/0.lock"]);
 }
 
 #[tokio::test]
