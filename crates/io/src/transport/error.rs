@@ -29,7 +29,7 @@ use proto::types::error::{Error, ErrorKind, Summary, chain, with_causes};
 use crate::backend::{BoxError, Delivery};
 use crate::runtime::clock::TimedOut;
 use crate::transport::error_codes::{self, RetryClass};
-use crate::transport::error_parsing::ErrorText;
+use crate::transport::error_parsing::{ErrorResponse, bucket_address, gist};
 use crate::transport::hints::{ExplainedFailure, NoConnection};
 use crate::transport::response::Exchange;
 use crate::transport::{client_errors, hints};
@@ -130,7 +130,7 @@ pub(super) struct MissingLastModified;
 /// Whether the HTTP status in `error` rejects the request itself, as opposed to its credentials,
 /// precondition or timing.
 pub fn is_refusal(error: &Error) -> bool {
-    let status = error.find::<object_store::Error>().and_then(|it| ErrorText::of(it).status());
+    let status = error.find::<object_store::Error>().and_then(|it| ErrorResponse::of(it).status);
     matches!(status, Some(400 | 405 | 501))
 }
 
@@ -188,7 +188,6 @@ impl RequestError {
             return Self::Denied { kind, may_be_duplicate: true, cause: error.into() };
         }
 
-        let is_bare_404 = || ErrorText::of(&error).is_bare_404(response.map(|it| it.status));
         let says = |words: &str| with_causes(&error).contains(words);
         // Compare the whole message, because an error may quote a key, which can contain any text.
         let is_caused_by_text = |text: &str| chain(&error).any(|cause| cause.to_string() == text);
@@ -200,7 +199,9 @@ impl RequestError {
         let (kind, message) = match error {
             E::NotModified { .. } => return Self::NotModified { now },
             // The S3 client reports a 404 on an update as a failed precondition.
-            E::NotFound { .. } | E::Precondition { .. } if is_bare_404() => {
+            E::NotFound { .. } | E::Precondition { .. }
+                if ErrorResponse::of(&error).is_bare_404() =>
+            {
                 return Self::NotFound { now, is_suspect: true, is_bare: true };
             }
             E::NotFound { .. } => {
@@ -317,14 +318,14 @@ impl RequestError {
 
     /// Classifies an error from a listing or delete.
     ///
-    /// These requests have no [`Exchange`], so only the error text can distinguish a permanent
+    /// These requests have no [`Exchange`], so only the error itself can distinguish a permanent
     /// failure from an outage. The result doesn't say whether a delete was applied: after any
     /// error, the object may or may not exist.
     pub fn classify_unobserved(error: object_store::Error) -> Self {
         // `object_store` reports most of these failures as generic errors. Unless we inspect the
-        // text, a missing bucket or a denial would look like an outage, and callers would keep
+        // response, a missing bucket or a denial would look like an outage, and callers would keep
         // retrying.
-        let is_denial = matches!(ErrorText::of(&error).status(), Some(401 | 403))
+        let is_denial = matches!(ErrorResponse::of(&error).status, Some(401 | 403))
             && retry_class(&error) != Some(RetryClass::Transient);
         let kind = match explained_kind(&error, Unavailable) {
             Unavailable if is_denial => PermissionDenied,
@@ -390,6 +391,10 @@ impl RequestError {
     /// checked.
     pub fn is_throttled(&self) -> bool {
         let Self::Indeterminate(cause) = self else { return false };
+        if let Some(status) = ErrorResponse::of(&**cause).status {
+            return matches!(status, 429 | 503);
+        }
+        // A user-supplied store may quote only the status line.
         let text = with_causes(&**cause);
         text.contains("429 Too Many Requests") || text.contains("503 Service Unavailable")
     }
@@ -479,8 +484,7 @@ impl RequestError {
 
         // If the bucket is missing, show its address, since the key would only distract from the
         // real problem. The key is empty when listing the whole store.
-        let text = ErrorText::of(&*cause);
-        let location = match text.bucket_address(key.as_ref()) {
+        let location = match bucket_address(&*cause, key.as_ref()) {
             Some(bucket) if kind == StoreNotFound => format!(" ({bucket})"),
             _ if key.as_ref().is_empty() => String::new(),
             _ => format!(" ({key})"),
@@ -494,7 +498,7 @@ impl RequestError {
             _ => hints::explain(&*cause).or_else(|| client_errors::explain_unreadable(&*cause)),
         };
         let own_words = explanation.as_ref().and_then(StdError::source).map(with_causes);
-        let cause = match own_words.or_else(|| text.gist()) {
+        let cause = match own_words.or_else(|| gist(&*cause)) {
             Some(text) => Summary { text, whole: cause }.into(),
             None => cause,
         };

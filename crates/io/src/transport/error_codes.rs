@@ -33,9 +33,9 @@ use Source::{Alibaba, Azure, Ceph, FakeGcs, Google, Http, Kms, Minio, R2, S3};
 use proto::types::error::ErrorKind::{
     InvalidName, InvalidUrl, PermissionDenied, StoreNotFound, UnfitStore,
 };
-use proto::types::error::{Error, ErrorKind, chain};
+use proto::types::error::{Error, ErrorKind, chain, with_causes};
 
-use crate::transport::error_parsing::ErrorText;
+use crate::transport::error_parsing::ErrorResponse;
 
 /// One row of the table, which groups equivalent errors from different stores.
 pub(super) struct KnownError {
@@ -123,20 +123,19 @@ pub(super) fn recognise(error: &(dyn StdError + 'static)) -> Option<&'static Kno
 
     // These statuses are retryable regardless of the error code. For example, Google's
     // `InsufficientQuota` is a rate limit with 429, and only permanent with 403.
-    let text = ErrorText::of(error);
-    let asks_for_retry = matches!(text.status(), Some(408 | 429 | 500 | 502..=504));
+    let ErrorResponse { status, code, text } = ErrorResponse::of(error);
+    let code = code.as_deref();
+    let asks_for_retry = matches!(status, Some(408 | 429 | 500 | 502..=504));
 
-    // Each of these scans the whole text, which is too slow to repeat for every row.
-    let response = text.response();
-    let code = text.code();
-    if code == Some("AccessDenied") && !asks_for_retry && text.is_about_session() {
+    let is_about_session = || with_causes(error).contains("Error performing CreateSession request");
+    if code == Some("AccessDenied") && !asks_for_retry && is_about_session() {
         return Some(&SESSION_DENIED);
     }
     KNOWN_ERRORS
         .iter()
         .filter(|known| known.retry_class == RetryClass::Transient || !asks_for_retry)
-        .find(|known| known.matchers.iter().any(|(_, matcher)| matcher.matches(response, code)))
-        .or((text.status() == Some(400) && code.is_some()).then_some(&UNKNOWN_REFUSAL))
+        .find(|known| known.matchers.iter().any(|(_, matcher)| matcher.matches(&text, code)))
+        .or((status == Some(400) && code.is_some()).then_some(&UNKNOWN_REFUSAL))
 }
 
 /// The fallback row for a 400 with an error code that isn't in the table.

@@ -22,7 +22,7 @@ use crate::config::redact::shown_location;
 use crate::platform;
 use crate::transport::client_errors;
 use crate::transport::error_codes::{self, RetryClass, WRONG_REGION};
-use crate::transport::error_parsing::ErrorText;
+use crate::transport::error_parsing::ErrorResponse;
 
 /// No connection to the store was made, so the request definitely wasn't applied. Our connector
 /// creates this error, because it has more context than `object_store`.
@@ -256,7 +256,8 @@ pub(crate) fn missing_bucket(body: &str) -> Error {
             "check the bucket name, and that the path of the endpoint does not include the bucket",
         )
     });
-    explanation.caused_by(format!("404 {}", ErrorText::of(&answer).gist().unwrap_or_default()))
+    let gist = crate::transport::error_parsing::gist(&answer).unwrap_or_default();
+    explanation.caused_by(format!("404 {gist}"))
 }
 
 /// Returns the error for a plain HTTP endpoint when HTTP isn't allowed. `variable` is the
@@ -361,7 +362,7 @@ fn explain_response(error: &(dyn StdError + 'static)) -> Option<Error> {
     // Other responses can name a region too, but only this one names the region that the user
     // should set.
     if known.message == WRONG_REGION
-        && let Some(explanation) = ErrorText::of(error).element("Region").and_then(wrong_region)
+        && let Some(explanation) = ErrorResponse::of(error).element("Region").and_then(wrong_region)
     {
         return Some(explanation);
     }

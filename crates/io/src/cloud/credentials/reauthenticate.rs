@@ -22,25 +22,24 @@ use object_store::{
     ObjectMeta, ObjectStore, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload,
     PutResult, Result,
 };
-use proto::types::error::{Error, chain, with_causes};
+use proto::types::error::{Error, chain};
 
 use crate::backend::Bucket;
 use crate::cloud::credentials::cache::CachedCredentials;
+use crate::transport::error_parsing::ErrorResponse;
 
-/// Error texts that mean the credentials themselves are invalid. Missing permissions are left out:
+/// Error codes that mean the credentials themselves are invalid. Missing permissions are left out:
 /// they're common (for deletes, for example), and new credentials wouldn't fix them.
-const REFUSALS: [&str; 8] = [
-    // Google and Azure, for a bearer token.
-    "401 Unauthorized",
+const REFUSALS: [&str; 7] = [
     // Azure, for a key or a shared access signature.
-    ">AuthenticationFailed<",
+    "AuthenticationFailed",
     // S3 and MinIO.
-    ">ExpiredToken<",
-    ">InvalidAccessKeyId<",
-    ">InvalidToken<",
-    ">InvalidTokenId<",
-    ">SignatureDoesNotMatch<",
-    ">TokenRefreshRequired<",
+    "ExpiredToken",
+    "InvalidAccessKeyId",
+    "InvalidToken",
+    "InvalidTokenId",
+    "SignatureDoesNotMatch",
+    "TokenRefreshRequired",
 ];
 
 /// A store wrapper that tells the credential cache when the store rejects its credentials.
@@ -203,7 +202,7 @@ impl<C> fmt::Display for Reauthenticating<C> {
 fn is_refusal(error: &object_store::Error) -> bool {
     use object_store::Error::{Generic, PermissionDenied, Unauthenticated};
 
-    // The other variants are routine, such as a write conflict, so avoid formatting them.
+    // The other variants are routine, such as a write conflict.
     if !matches!(error, Generic { .. } | PermissionDenied { .. } | Unauthenticated { .. }) {
         return false;
     }
@@ -213,6 +212,7 @@ fn is_refusal(error: &object_store::Error) -> bool {
     if chain(error).any(|cause| cause.is::<Error>()) {
         return false;
     }
-    let text = with_causes(error);
-    REFUSALS.iter().any(|refusal| text.contains(refusal))
+    // Google and Azure reject a bearer token with 401.
+    let ErrorResponse { status, code, .. } = ErrorResponse::of(error);
+    status == Some(401) || code.is_some_and(|code| REFUSALS.contains(&code.as_str()))
 }
