@@ -57,6 +57,7 @@ const IO_LAYERS: &[&str] = &[
     "time",
     "transport",
     "config",
+    "secrets",
     "backend",
     "runtime",
     "platform",
@@ -283,7 +284,7 @@ fn only_records_know_their_json() {
         "crates/io/src/cloud/gcp/credentials.rs",
         "crates/io/src/cloud/gcp/workforce.rs",
         "crates/io/src/cloud/credentials/",
-        "crates/io/src/cloud/http/quoted_secrets.rs",
+        "crates/io/src/secrets/",
     ];
     let tests = ["src/storage/key/vectors.rs"];
     assert_eq!(offenders_in_library(&["serde_json"], &[&allowed[..], &tests].concat()), [""; 0]);

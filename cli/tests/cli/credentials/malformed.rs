@@ -366,6 +366,7 @@ fn aws_credentials_are_not_quoted() {
             .file(".aws/config", profile)
             .file(".aws/sso/cache/546c29eb7c7350845956fff764eadde52a72de34.json", cached)
     };
+    let login = r#"{"accessToken":"SECRET","expiresAt":"2999-01-01T00:00:00Z"}"#;
 
     check(&[
         Case::in_variable(S3, "AWS_SECRET_ACCESS_KEY", "SECRET\nSECRET"),
@@ -396,8 +397,10 @@ fn aws_credentials_are_not_quoted() {
             .variable("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://SERVER")
             .response(200, "SECRET"),
         sign_on(".aws/sso/cache", r#""SECRET""#),
-        sign_on("SSO", r#"{"accessToken":"SECRET","expiresAt":"2999-01-01T00:00:00Z"}"#)
-            .response(200, r#"{"roleCredentials":"SECRET"}"#),
+        sign_on("SSO", login).response(200, r#"{"roleCredentials":"SECRET"}"#),
+        sign_on("127.0.0.1 says 401", login).response(401, "SECRET"),
+        sign_on("aws sso login", login).response(401, "SECRET"),
+        sign_on("credential service 127.0.0.1", login).response(200, &" ".repeat(2 << 20)),
     ]);
 }
 

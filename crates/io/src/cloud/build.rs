@@ -9,9 +9,9 @@ use object_store::RetryConfig;
 use object_store::client::HttpClient;
 use proto::types::error::Result;
 
-use crate::cloud::credentials::diagnosis::Diagnosis;
 use crate::cloud::credentials::reauthenticate::Reauthenticating;
 use crate::cloud::settings::Settings;
+use crate::secrets::builder_errors::Diagnosis;
 use crate::transport::hints;
 
 /// The hint shown when the application's credential callback fails.

@@ -20,8 +20,8 @@ use url::Url;
 use crate::backend::identity::StoreIdentity;
 use crate::cloud::settings::{Setting, Settings};
 use crate::config::options::Endpoint;
-use crate::config::redact::{HIDDEN, misplaced_secret};
 use crate::config::url_parts::{azure_domain, invalid_url, prefix_in};
+use crate::secrets::{HIDDEN, misplaced_secret};
 
 /// The location of a store's records.
 #[derive(Debug)]

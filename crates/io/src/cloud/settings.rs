@@ -20,9 +20,10 @@ use proto::types::error::{Error, ErrorKind, Result};
 use url::Url;
 
 use crate::config::duration;
-use crate::config::redact::misplaced_secret;
 use crate::config::url_parts::option_name;
 use crate::runtime::variables::Variables;
+use crate::secrets::builder_errors::Diagnosis;
+use crate::secrets::misplaced_secret;
 
 /// Describes the environment variables of one provider.
 pub(super) struct ProviderVariables {
@@ -304,6 +305,15 @@ fn parse_key<K: FromStr + AsRef<str>>(name: &str) -> Option<K> {
 
 // All these methods take canonical names.
 impl<K> Settings<K> {
+    /// Returns what is needed to say which setting is at fault.
+    pub(super) fn diagnosis(&self) -> Diagnosis {
+        let mut diagnosis = Diagnosis::default();
+        for setting in self.iter() {
+            diagnosis.add(&setting.name, &setting.value, setting.shown_origin());
+        }
+        diagnosis
+    }
+
     /// Iterates over the settings in name order. The order must be the same in every process,
     /// because the store's identity hashes them in this order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Setting<K>> {

@@ -8,7 +8,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::types::error::{Error, ErrorKind, Result};
 use url::Url;
 
-use crate::config::redact::{shown_location, shown_name};
+use crate::secrets::{shown_location, shown_name};
 
 /// Converts `path`, which is part of the path of `url`, to a prefix.
 ///

@@ -18,7 +18,7 @@ use proto::types::error::{chain, with_causes};
 use proto::types::text::printable;
 use url::Url;
 
-use crate::config::redact::redact;
+use crate::secrets::redact;
 
 /// The text that precedes the request's method and URL.
 const BEFORE_REQUEST: &str = "Error performing ";
@@ -200,6 +200,18 @@ mod tests {
             let error = std::io::Error::other(format!("Error performing GET {address} in 1ms"));
             assert_eq!(bucket_address(&error, "a/x.lock").as_deref(), Some(bucket));
         }
+    }
+
+    /// Without a cloud feature, this is all that we see of a user's own client.
+    #[test]
+    fn quoted_404_needs_the_code_for_a_missing_object() {
+        let is_bare = |body| {
+            let source = format!("Server returned non-2xx status code: 404 Not Found: {body}");
+            let error = object_store::Error::NotFound { path: "x".into(), source: source.into() };
+            ErrorResponse::of(&error).is_bare_404()
+        };
+        assert!(is_bare("no route"));
+        assert!(!is_bare("<Code>NoSuchKey</Code>"));
     }
 
     #[test]

@@ -18,8 +18,8 @@ use proto::storage::StoreFull;
 use proto::types::error::{Error, ErrorKind, chain, with_causes};
 use url::Url;
 
-use crate::config::redact::shown_location;
 use crate::platform;
+use crate::secrets::shown_location;
 use crate::transport::client_errors;
 use crate::transport::error_codes::{self, RetryClass, WRONG_REGION};
 use crate::transport::error_parsing::ErrorResponse;

@@ -12,7 +12,6 @@
 //! in the chain (after a login, for example), but not to a later one.
 
 use std::collections::HashMap;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -31,16 +30,18 @@ use crate::cloud::aws::profile::{self, File, Profile, ProfileChoice, ProfileId};
 use crate::cloud::aws::profile_syntax::{value_in_lines, without_comment};
 use crate::cloud::aws::sts::{AuthMethod, IssuedKeys, Role, TokenService};
 use crate::cloud::credentials::client::{CredentialConnector, is_silence};
-use crate::cloud::credentials::diagnosis::json_fault;
 use crate::cloud::credentials::reqsign::{self, Http};
-use crate::cloud::credentials::reqsign_errors::{explain, own_error};
-use crate::cloud::credentials::{Expiry, Fetched, RESTART_ADVICE, Source, secret_file};
+use crate::cloud::credentials::{
+    Expiry, Fetched, RESTART_ADVICE, Source, last_failure, secret_file,
+};
 use crate::cloud::settings::{Settings, without_quotes};
 use crate::config::credentials::RefreshReason;
 use crate::runtime::clock::{Clock, timeout};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::process_local::ProcessLocal;
 use crate::runtime::variables::Variables;
+use crate::secrets::builder_errors::json_fault;
+use crate::secrets::provider_errors::{explain, own_error};
 
 /// The hint shown when no credentials are found.
 pub(super) const CREDENTIAL_HELP: &str = "set AWS_ACCESS_KEY_ID and \
@@ -429,7 +430,6 @@ impl AwsSources {
     /// Fetches credentials for the profile's role, using the token cached by `aws sso login`.
     async fn of_single_sign_on(&self, profile: &Profile) -> Result<aws::Credential> {
         let config = SsoConfig::new(profile, &self.context)?;
-        let cache_fault = Arc::clone(&config.cache_fault);
         let mut envs = self.context.env_vars();
         envs.insert("AWS_CONFIG_FILE".to_owned(), SsoConfig::PATH.to_owned());
         let context = self
@@ -439,12 +439,10 @@ impl AwsSources {
             .with_file_read(config);
 
         let sso = aws::SSOCredentialProvider::new().with_profile("default");
-        let found = sso.provide_credential(&context).await;
-        let found = found.map_err(|error| {
-            let cause = cache_fault.get().cloned().unwrap_or_else(|| explain(&error));
-            fault(profile, &format!("cannot use SSO: {cause}"))
-        })?;
-        found.ok_or_else(|| fault(profile, "has incomplete sso_… keys"))
+        last_failure::ask(&context, sso).await.map_err(|cause| {
+            let advice = "check its sso_… keys, and run `aws sso login`";
+            fault(profile, &format!("cannot use SSO ({advice}): {cause}"))
+        })
     }
 
     /// Asks the AWS CLI for the credentials from `aws login`. `reqsign` has no provider for them,
@@ -678,8 +676,6 @@ struct SsoConfig {
     text: String,
     /// Used to read all other files, such as the cached token.
     context: Context,
-    /// Why an existing token file can't be read. `reqsign` would report it as missing.
-    cache_fault: Arc<OnceLock<String>>,
 }
 
 impl SsoConfig {
@@ -705,7 +701,7 @@ impl SsoConfig {
                 text += &line(key, profile.get_for_sso_session(key))?;
             }
         }
-        Ok(Self { text, context: context.clone(), cache_fault: Arc::default() })
+        Ok(Self { text, context: context.clone() })
     }
 }
 
@@ -714,13 +710,7 @@ impl FileRead for SsoConfig {
         if path == Self::PATH {
             return Ok(self.text.clone().into_bytes());
         }
-        let content = self.context.file_read(path).await;
-        if let Err(error) = &content
-            && Path::new(path).exists()
-        {
-            self.cache_fault.get_or_init(|| explain(error));
-        }
-        content
+        self.context.file_read(path).await
     }
 }
 

@@ -22,7 +22,7 @@ use crate::cloud::location::{
     split_path, without_last_slash,
 };
 use crate::cloud::settings::{Settings, server_of, without_quotes};
-use crate::config::redact::may_be_key;
+use crate::secrets::may_be_key;
 
 /// The settings that name the server. Like the builder, we prefer the S3-specific one.
 pub(super) const ENDPOINTS: &[&str] = &["aws_endpoint_url_s3", "aws_endpoint"];

@@ -12,15 +12,13 @@
 //!
 //! - [`location`] resolves the server and the bucket, and [`endpoints`] selects an AWS host.
 //! - [`credentials`] implements the credential chain, and [`sts`] assumes roles.
-//! - [`profile`] and [`profile_syntax`] read the files in `~/.aws`, and [`profile_secrets`] keeps
-//!   their secrets out of error messages.
+//! - [`profile`] and [`profile_syntax`] read the files in `~/.aws`.
 //! - [`write_headers`] adds headers that a bucket policy may require.
 
 mod credentials;
 mod endpoints;
 mod location;
 mod profile;
-mod profile_secrets;
 mod profile_syntax;
 mod sts;
 mod write_headers;
@@ -38,7 +36,6 @@ use crate::cloud::aws::endpoints::HostPreferences;
 use crate::cloud::aws::profile::{PROFILE_OPTION, Profile, ProfileChoice, is_true};
 use crate::cloud::build::{build_store, configured_builder, finish};
 use crate::cloud::credentials::client::CredentialConnector;
-use crate::cloud::credentials::diagnosis::Diagnosis;
 use crate::cloud::credentials::{Source, reqsign};
 use crate::cloud::delete::{Amazon, deleter};
 use crate::cloud::http::ca_files::CaSource;
@@ -130,7 +127,7 @@ pub fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     } else {
         Some(Box::new(AwsSources::new(choice, &profile, &settings, &connector, &options.clock)))
     };
-    let diagnosis = Diagnosis::new(&settings);
+    let diagnosis = settings.diagnosis();
     let built =
         build_store!(builder.clone(), options, source, connector, CREDENTIAL_HELP, diagnosis);
     let built = built.and_then(|built| write_headers::add(built, builder, headers));

@@ -19,12 +19,11 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use crate::cloud::aws::profile_secrets;
 use crate::cloud::aws::profile_syntax::{self, ProfileFile, Quoting, Section, without_comment};
-use crate::cloud::http::quoted_secrets;
 use crate::cloud::settings::without_quotes;
 use crate::config::{paths, text_file};
 use crate::runtime::variables::Variables;
+use crate::secrets::values::{hide, of_profile_value};
 
 /// The size limit of a file in `~/.aws`, in bytes. It leaves room for tens of thousands of profiles.
 const MAX_FILE_SIZE: u64 = 16 << 20;
@@ -143,10 +142,10 @@ impl ProfileChoice {
         for path in [&self.config_file, &self.credentials_file] {
             // A malformed file can be skipped, because its error doesn't quote any content.
             for (key, value) in read(path.as_deref()).unwrap_or_default().entries() {
-                secrets.extend(profile_secrets::in_value(key, value));
+                secrets.extend(of_profile_value(key, value));
             }
         }
-        quoted_secrets::hide(&secrets, message)
+        hide(&secrets, message)
     }
 
     /// Checks that `profile` exists, if the user named it explicitly. It's normal for the default
@@ -239,7 +238,7 @@ impl Profile {
     /// endpoint.
     pub(super) fn endpoint(&self, service: &str) -> Result<Option<&str>, String> {
         if let (Some(name), None) = (self.get("services"), &self.services) {
-            let name = quoted_secrets::hide(&profile_secrets::in_value("services", name), name);
+            let name = hide(&of_profile_value("services", name), name);
             return Err(format!("~/.aws/config has no section [services {name}] with settings"));
         }
         let table = value_in(self.services.as_ref(), service);

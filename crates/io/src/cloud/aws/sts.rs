@@ -16,6 +16,7 @@ use crate::cloud::aws::endpoints::{self, GLOBAL_REGION};
 use crate::cloud::aws::profile::Profile;
 use crate::cloud::aws::profile_syntax::without_comment;
 use crate::cloud::settings::{Settings, without_quotes};
+use crate::secrets::values::hide;
 
 /// The default role session name, which identifies us in the service's logs.
 const SESSION_NAME: &str = "leaselock";
@@ -132,7 +133,7 @@ impl TokenService {
             (None, None) => format!("the response had status {}", response.status()),
         };
         if let AuthMethod::WebIdentity(token) = auth_method {
-            fault = fault.replace(*token, "…");
+            fault = hide(&[(*token).to_owned()], &fault);
         }
         let (host, arn) = (self.url.host_str().unwrap_or_default(), role.arn);
         let message = format!("STS at {host} returned no credentials for {arn:?}: {fault}");

@@ -1,7 +1,6 @@
 //! Fetches access tokens from the Azure CLI (`az`), or for a workload identity or a certificate.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use async_trait::async_trait;
@@ -10,15 +9,17 @@ use object_store::azure::{AzureConfigKey, AzureCredential};
 use reqsign_azure_storage::{
     ClientCertificateCredentialProvider, Credential, WorkloadIdentityCredentialProvider,
 };
+use reqsign_core::Context;
 use serde::Deserialize;
 
 use crate::cloud::credentials::client::CredentialConnector;
-use crate::cloud::credentials::diagnosis::Diagnosis;
-use crate::cloud::credentials::token_providers::{TokenProviders, bearer};
-use crate::cloud::credentials::{Expiry, Fetched, Source, checked_token, program, secret_file};
+use crate::cloud::credentials::last_failure::ask;
+use crate::cloud::credentials::reqsign::context_of;
+use crate::cloud::credentials::{Fetched, Source, bearer, program, secret_file};
 use crate::cloud::settings::{Settings, means_on};
 use crate::config::credentials::RefreshReason;
 use crate::runtime::variables::Variables;
+use crate::secrets::builder_errors::Diagnosis;
 
 /// The store option for a service principal's certificate, which `object_store` doesn't know.
 pub(super) const CERTIFICATE_OPTION: &str = "azure_client_certificate_path";
@@ -112,12 +113,9 @@ impl Source<AzureCredential> for AzureCommand {
         // Discard the parser's error, which could quote the token.
         let printed: Printed = serde_json::from_slice(&output.stdout)
             .map_err(|_| "the command `az` printed no access token")?;
-        let expiry = match printed.expires_on {
-            Some(seconds) => Expiry::At((UNIX_EPOCH + Duration::from_secs(seconds.into())).into()),
-            None => Expiry::Unknown,
-        };
-        let token = checked_token(printed.token)?;
-        Ok(Fetched { credentials: Arc::new(AzureCredential::BearerToken(token)), expiry })
+        let end =
+            printed.expires_on.map(|seconds| UNIX_EPOCH + Duration::from_secs(seconds.into()));
+        bearer(&printed.token, end, AzureCredential::BearerToken)
     }
 }
 
@@ -130,7 +128,7 @@ pub(super) struct Application {
     client_id: Option<String>,
     tenant_id: Option<String>,
     authority: String,
-    providers: TokenProviders,
+    context: Context,
 }
 
 enum Proof {
@@ -179,7 +177,7 @@ impl Application {
             client_id: settings.get("azure_storage_client_id").map(str::to_owned),
             tenant_id: settings.get("azure_storage_tenant_id").map(str::to_owned),
             authority: authority(settings),
-            providers: TokenProviders::new(connector, settings),
+            context: context_of(connector, settings),
         })
     }
 }
@@ -199,7 +197,7 @@ impl Source<AzureCredential> for Application {
                     .with_tenant_id(tenant_id)
                     .with_client_id(client_id)
                     .with_subject_token(text?.trim());
-                self.providers.ask(provider).await
+                ask(&self.context, provider).await
             }
             Proof::Certificate { sends_chain } => {
                 text.map_err(|fault| format!("{fault}; {CERTIFICATE_HELP}"))?;
@@ -209,15 +207,17 @@ impl Source<AzureCredential> for Application {
                     .with_client_id(client_id)
                     .with_certificate_path(&self.file.to_string_lossy())
                     .with_send_certificate_chain(sends_chain);
-                self.providers.ask(provider).await
+                ask(&self.context, provider).await
             }
         };
         match found
             .map_err(|fault| format!("{} from {}: {fault}", self.file.display(), self.origin))?
         {
-            Credential::BearerToken { token, expires_in } => {
-                bearer(&token, expires_in, AzureCredential::BearerToken)
-            }
+            Credential::BearerToken { token, expires_in } => bearer(
+                &token,
+                expires_in.map(|end| end.as_system_time()),
+                AzureCredential::BearerToken,
+            ),
             _ => Err("no bearer token was issued".to_owned()),
         }
     }

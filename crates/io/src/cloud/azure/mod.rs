@@ -24,7 +24,6 @@ use crate::cloud::azure::location::{EMULATOR_ACCOUNT, EMULATOR_URL, EMULATOR_VAR
 use crate::cloud::build::{build_store, configured_builder, finish};
 use crate::cloud::credentials::Source;
 use crate::cloud::credentials::client::CredentialConnector;
-use crate::cloud::credentials::diagnosis::Diagnosis;
 use crate::cloud::delete::{Azure, deleter};
 use crate::cloud::http::clients::HttpClients;
 use crate::cloud::location::{described, shown_endpoint};
@@ -79,7 +78,7 @@ pub fn open(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     if settings.get("azure_msi_endpoint").is_some() {
         connector.on_metadata_service_named();
     }
-    let diagnosis = Diagnosis::new(&settings);
+    let diagnosis = settings.diagnosis();
     let mut source: Option<Box<dyn Source<AzureCredential>>> = None;
     if settings.is_on(EMULATOR) {
         builder = for_emulator(builder, &settings);
@@ -122,7 +121,7 @@ pub fn endpoint(url: &Url, options: &mut OpenOptions) -> Result<Option<Endpoint>
     }
     let (address, origin) = match options.variables.get(EMULATOR_VARIABLE) {
         Some(address) => (address, format!("the environment variable {EMULATOR_VARIABLE}")),
-        None => (EMULATOR_URL, Diagnosis::new(&settings).origin(EMULATOR)),
+        None => (EMULATOR_URL, settings.diagnosis().origin(EMULATOR)),
     };
     Ok(Some(Endpoint { url: shown_endpoint(address), origin }))
 }

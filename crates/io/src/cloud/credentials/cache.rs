@@ -21,10 +21,10 @@ use proto::types::error::{Error, ErrorKind};
 use crate::cloud::credentials::client::{CredentialConnector, Outcome};
 use crate::cloud::credentials::{Expiry, Fetched, Source};
 use crate::config::credentials::RefreshReason;
-use crate::config::redact::redact;
 use crate::runtime::clock::{BootTime, Clock, ClockReading, timeout};
 use crate::runtime::log_queue::{displayed, log_later};
 use crate::runtime::mutex::Mutex;
+use crate::secrets::redact;
 
 /// The timeout for one call to the source. It's long because some sources are programs that prompt
 /// the user for a code.

@@ -15,34 +15,31 @@
 //! - [`cache`] decides when to call the source, so that requests don't wait for it unnecessarily.
 //! - [`reauthenticate`] fetches new credentials if the store rejects the current ones, and retries
 //!   the request.
-//! - [`diagnosis`] explains malformed credentials and settings without quoting them.
+//! - [`last_failure`] keeps the cause of a failure that `reqsign` would discard.
 
 pub(super) mod cache;
 mod callback;
 pub(super) mod client;
-pub(super) mod diagnosis;
+pub(super) mod last_failure;
 pub(super) mod program;
 pub(super) mod reauthenticate;
 pub(super) mod reqsign;
-pub(super) mod reqsign_errors;
 pub(super) mod secret_file;
-#[cfg(any(feature = "azure-base", feature = "gcp-base"))]
-pub(super) mod token_providers;
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use object_store::CredentialProvider;
 use object_store::client::HttpClient;
-use proto::types::error::with_causes;
 
 use crate::cloud::credentials::client::CredentialConnector;
-use crate::cloud::credentials::diagnosis::Diagnosis;
 use crate::cloud::http::options::client_options;
 use crate::cloud::settings::Settings;
 use crate::config::credentials::RefreshReason;
 use crate::runtime::clock::WallTime;
 use crate::runtime::mutex::Mutex;
+use crate::secrets::builder_errors::Diagnosis;
+use crate::secrets::provider_errors::explain_built_in;
 
 /// The advice shown when a source that this process has used disappears.
 #[cfg(any(feature = "aws-base", feature = "gcp-base"))]
@@ -100,25 +97,6 @@ impl<C: 'static> ProviderSource<C> {
     ) -> object_store::Result<Self> {
         Ok(Self { provider: Mutex::new(make()?), renew: Box::new(make), diagnosis })
     }
-
-    /// Returns why the provider failed. As in [`Diagnosis`], its error only selects our sentence,
-    /// except for a failed request, whose response our HTTP client has already redacted.
-    fn explain(error: &object_store::Error) -> String {
-        let text = match error {
-            // Leave out the "Generic … error" prefix.
-            object_store::Error::Generic { source, .. } => with_causes(&**source),
-            other => with_causes(other),
-        };
-        if !text.starts_with("Error performing token request") {
-            "the credential service's response has no usable token: check its address".to_owned()
-        } else if text.contains("Invalid Header Value") {
-            // All other headers come from settings, which we've already validated.
-            "the environment variable IDENTITY_HEADER has a line break or an unusual character"
-                .to_owned()
-        } else {
-            text
-        }
-    }
 }
 
 #[async_trait]
@@ -130,7 +108,8 @@ impl<C: Send + Sync + 'static> Source<C> for ProviderSource<C> {
             *self.provider.lock() = renewed;
         }
         let provider = Arc::clone(&*self.provider.lock());
-        let credentials = provider.get_credential().await.map_err(|error| Self::explain(&error))?;
+        let credentials =
+            provider.get_credential().await.map_err(|error| explain_built_in(&error))?;
         Ok(Fetched { credentials, expiry: Expiry::Hidden })
     }
 }
@@ -148,11 +127,16 @@ fn service_client<K>(connector: &CredentialConnector, settings: &Settings<K>) ->
     connector.client(options)
 }
 
-/// Checks that a bearer token can be sent in a header, and returns it.
+/// Checks that a bearer `token` can be sent in a header, and converts it to a store's credentials.
 #[cfg(any(feature = "azure-base", feature = "gcp-base"))]
-pub(super) fn checked_token(token: String) -> Result<String, String> {
+pub(super) fn bearer<C>(
+    token: &str,
+    end: Option<std::time::SystemTime>,
+    convert: impl FnOnce(String) -> C,
+) -> Result<Fetched<C>, String> {
     if token.is_empty() || !token.chars().all(|letter| letter.is_ascii_graphic()) {
         return Err("the access token is empty, or has an unusual character".to_owned());
     }
-    Ok(token)
+    let expiry = end.map_or(Expiry::Unknown, |end| Expiry::At(end.into()));
+    Ok(Fetched { credentials: Arc::new(convert(token.to_owned())), expiry })
 }

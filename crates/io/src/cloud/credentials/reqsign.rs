@@ -19,11 +19,11 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 
 use crate::cloud::credentials::client::CredentialConnector;
-use crate::cloud::credentials::reqsign_errors::own_error;
 use crate::cloud::credentials::{program, secret_file, service_client};
 use crate::cloud::settings::Settings;
-use crate::config::redact::shown_program;
 use crate::runtime::variables::Variables;
+use crate::secrets::provider_errors::own_error;
+use crate::secrets::shown_program;
 
 /// Creates the context that `reqsign` runs in. `reqsign` itself sees `shown` as its environment.
 /// The store's `variables` supply the home directory and the environment for child processes.
@@ -38,6 +38,15 @@ pub(in crate::cloud) fn context(
         .with_command_execute(Programs(variables.clone()))
         .with_http_send(http)
         .with_crypto(System)
+}
+
+/// Creates a context in which `reqsign` sees the store's variables unchanged.
+#[cfg(any(feature = "azure-base", feature = "gcp-base"))]
+pub(in crate::cloud) fn context_of<K>(
+    connector: &CredentialConnector,
+    settings: &Settings<K>,
+) -> Context {
+    context(settings.variables(), environment(settings.variables()), Http::new(connector, settings))
 }
 
 /// Converts `variables` to strings. As with settings, values are trimmed, and empty ones count as

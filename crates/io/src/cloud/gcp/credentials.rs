@@ -10,6 +10,7 @@
 use async_trait::async_trait;
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder, GoogleConfigKey};
 use proto::types::error::{Error, ErrorKind};
+use reqsign_core::Context;
 use reqsign_google::{
     AuthorizedUserCredentialProvider, Credential, FileCredentialProvider, OAuth2Credentials,
     ServiceAccountImpersonationCredentialProvider, ServiceAccountImpersonationGrant,
@@ -19,13 +20,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::cloud::credentials::client::{CredentialConnector, user_in_endpoint};
-use crate::cloud::credentials::diagnosis::{Diagnosis, json_fault};
-use crate::cloud::credentials::token_providers::{TokenProviders, bearer};
-use crate::cloud::credentials::{Fetched, ProviderSource, Source, secret_file};
+use crate::cloud::credentials::last_failure::ask;
+use crate::cloud::credentials::reqsign::context_of;
+use crate::cloud::credentials::{Fetched, ProviderSource, Source, bearer, secret_file};
 use crate::cloud::gcp::workforce::WorkforceUser;
 use crate::cloud::settings::Settings;
 use crate::config::credentials::RefreshReason;
 use crate::runtime::mutex::Mutex;
+use crate::secrets::builder_errors::{Diagnosis, json_fault};
 
 /// The OAuth scope that leaves it to IAM what a token may do.
 const SCOPE: &str = "https://www.googleapis.com/auth/cloud-platform";
@@ -188,7 +190,7 @@ pub(super) struct FileLogin {
     file: CredentialFile,
     /// The file's text when we last read it, and the login in it.
     latest: Mutex<(String, Login)>,
-    providers: TokenProviders,
+    context: Context,
 }
 
 impl FileLogin {
@@ -198,7 +200,7 @@ impl FileLogin {
         connector: &CredentialConnector,
     ) -> Result<Self, Error> {
         let latest = Mutex::new((file.text()?, file.login()?));
-        Ok(Self { file, latest, providers: TokenProviders::new(connector, settings) })
+        Ok(Self { file, latest, context: context_of(connector, settings) })
     }
 
     /// Picks up a new login. An unchanged one is kept, as it may have a newer refresh token.
@@ -217,14 +219,14 @@ impl Source<GcpCredential> for FileLogin {
         if refresh_reason == RefreshReason::Refused {
             self.reread().map_err(|error| error.to_string())?;
         }
-        let (path, providers) = (&self.file.path, &self.providers);
+        let (path, context) = (&self.file.path, &self.context);
         let (_, login) = self.latest.lock().clone();
         let found = match login {
             Login::AuthorizedUser { client_id, client_secret, refresh_token } => {
                 let user = OAuth2Credentials::new(client_id, client_secret, refresh_token);
-                providers.ask(AuthorizedUserCredentialProvider::new(user)).await
+                ask(context, AuthorizedUserCredentialProvider::new(user)).await
             }
-            Login::ExternalAccountAuthorizedUser(user) => providers.ask(user).await,
+            Login::ExternalAccountAuthorizedUser(user) => ask(context, user).await,
             Login::ImpersonatedServiceAccount(Impersonation::ByWorkforceUser {
                 source_credentials: user,
                 service_account_impersonation_url: url,
@@ -233,9 +235,9 @@ impl Source<GcpCredential> for FileLogin {
                 let grant = grant_for(&url, &delegates).ok_or(format!(
                     "{path}: its service_account_impersonation_url is not Google's"
                 ))?;
-                providers.ask(ServiceAccountImpersonationCredentialProvider::new(user, grant)).await
+                ask(context, ServiceAccountImpersonationCredentialProvider::new(user, grant)).await
             }
-            _ => providers.ask(FileCredentialProvider::new(path)).await,
+            _ => ask(context, FileCredentialProvider::new(path)).await,
         };
         token_in(&found.map_err(|fault| format!("{path}: {fault}"))?)
     }
@@ -245,7 +247,7 @@ impl Source<GcpCredential> for FileLogin {
 pub(super) struct MetadataService {
     /// The hosts from the environment variables, or [`USUAL_METADATA_HOSTS`] if none are set.
     hosts: Vec<String>,
-    providers: TokenProviders,
+    context: Context,
 }
 
 impl MetadataService {
@@ -266,13 +268,13 @@ impl MetadataService {
         } else {
             connector.on_metadata_service_named();
         }
-        Ok(Self { hosts, providers: TokenProviders::new(connector, settings) })
+        Ok(Self { hosts, context: context_of(connector, settings) })
     }
 
     async fn ask(&self, host: &str) -> Result<Credential, String> {
         let host = host.trim_end_matches('/');
         let provider = VmMetadataCredentialProvider::new().with_endpoint(host).with_scope(SCOPE);
-        self.providers.ask(provider).await.map_err(|fault| format!("the metadata service: {fault}"))
+        ask(&self.context, provider).await.map_err(|fault| format!("the metadata service: {fault}"))
     }
 }
 
@@ -299,5 +301,6 @@ fn token_in(found: &Credential) -> Result<Fetched<GcpCredential>, String> {
     // Only a key has no token.
     let token =
         found.token().ok_or("the credentials file now holds a key: open the store again")?;
-    bearer(token.access_token(), token.expires_at(), |bearer| GcpCredential { bearer })
+    let end = token.expires_at().map(|end| end.as_system_time());
+    bearer(token.access_token(), end, |bearer| GcpCredential { bearer })
 }

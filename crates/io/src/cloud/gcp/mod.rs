@@ -19,7 +19,6 @@ use url::Url;
 use crate::backend::{Backend, BucketListing, OpenedStore};
 use crate::cloud::build::{build_store, configured_builder, finish};
 use crate::cloud::credentials::client::CredentialConnector;
-use crate::cloud::credentials::diagnosis::Diagnosis;
 use crate::cloud::credentials::{RESTART_ADVICE, Source};
 use crate::cloud::delete::{Google, deleter};
 use crate::cloud::gcp::credentials::{
@@ -32,6 +31,7 @@ use crate::config::options::{Endpoint, OpenOptions};
 use crate::platform::{GCLOUD_DIR, GCLOUD_PARENT_VARIABLE};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::process_local::ProcessLocal;
+use crate::secrets::builder_errors::Diagnosis;
 
 const VARIABLES: ProviderVariables = ProviderVariables {
     prefix: "GOOGLE_",
@@ -70,7 +70,7 @@ pub fn open(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
     let mut settings = Settings::load(&VARIABLES, &options.variables, &options.store_options)?;
     let is_emulator = add_emulator(&mut settings)?;
     reject_generic_key(&settings, options)?;
-    let mut diagnosis = Diagnosis::new(&settings);
+    let mut diagnosis = settings.diagnosis();
     let key_file = key_file(&settings, &diagnosis)?;
     let key = key_file.as_ref().map(CredentialFile::text).transpose()?;
     let key = key.as_deref().or(settings.get("google_service_account_key"));

@@ -53,7 +53,7 @@ impl ProvideCredential for WorkforceUser {
             .map_err(|_| Error::config_invalid("failed to build the request"))?;
 
         let response = context.http_send(request).await?;
-        // `TokenProviders` reports the status of a refusal. The parser's error could quote a token.
+        // `last_failure` reports the status of a refusal. The parser's error could quote a token.
         let issued: Issued = serde_json::from_slice(response.body())
             .map_err(|_| Error::unexpected("failed to parse the response"))?;
         *self.newer_token.lock() = issued.refresh_token.or(newer_token);

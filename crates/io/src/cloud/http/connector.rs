@@ -29,13 +29,14 @@ use object_store::client::{
 };
 use proto::types::error::{Error, ErrorKind, with_causes};
 
+use crate::cloud::http::body;
 use crate::cloud::http::clients::HttpClients;
 use crate::cloud::http::compression::{self, is_object_read};
 use crate::cloud::http::kms::{self, AddKey};
 use crate::cloud::http::pool::{Connections, was_closed};
-use crate::cloud::http::{body, quoted_secrets};
 use crate::runtime::clock::{BootTime, Clock, WallTime};
 use crate::runtime::mutex::Mutex;
+use crate::secrets::values::{hide_around_code, of_store_request};
 use crate::time::date_monitor::DateMonitor;
 use crate::transport::error::NOT_FROM_THE_STORE;
 use crate::transport::error_parsing::ABSENCE_CODES;
@@ -190,13 +191,13 @@ async fn without_quoted_secrets(
     request: &HttpRequest,
     refusal: HttpResponse,
 ) -> Result<HttpResponse, HttpError> {
-    let secrets = quoted_secrets::of_store_request(request);
+    let secrets = of_store_request(request);
     if secrets.is_empty() {
         return Ok(refusal);
     }
     let (head, body) = refusal.into_parts();
     let body = body::read(body).await?;
-    let text = quoted_secrets::hide_around_code(&secrets, &String::from_utf8_lossy(&body));
+    let text = hide_around_code(&secrets, &String::from_utf8_lossy(&body));
     Ok(HttpResponse::from_parts(head, text.into()))
 }
 

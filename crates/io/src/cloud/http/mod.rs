@@ -10,7 +10,6 @@
 //! - [`body`] reads a small response, up to a limit.
 //! - [`compression`] gets the stored bytes of a compressed object.
 //! - [`kms`] lets a write keep its object's encryption key.
-//! - [`quoted_secrets`] redacts a request's secrets from an error response that quotes them.
 
 pub(super) mod body;
 pub(super) mod ca_files;
@@ -23,4 +22,4 @@ mod late_connections;
 pub(super) mod options;
 pub mod pool;
 mod proxy;
-pub(super) mod quoted_secrets;
+pub(super) use crate::secrets::values as quoted_secrets;

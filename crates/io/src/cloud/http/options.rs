@@ -3,14 +3,13 @@
 //! `object_store` only applies them to clients that it creates itself, which we can't use because
 //! they follow redirects. The proxy and root certificate options are handled in `clients.rs`.
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
 use hyper_util::client::legacy::connect::dns::GaiResolver;
 use object_store::client::ClientConfigKey as Key;
-use object_store::{ClientOptions, Error, Result};
+use object_store::{ClientOptions, Result};
 use proto::types::rng::Randomness;
 use reqwest::ClientBuilder;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
@@ -19,33 +18,13 @@ use tower_service::Service;
 use crate::cloud::settings::means_on;
 use crate::config::duration;
 use crate::runtime::rng::SystemRandomness;
+pub(in crate::cloud) use crate::secrets::builder_errors::InvalidOption;
 
 const USER_AGENT: &str = concat!("leaselock/", env!("CARGO_PKG_VERSION"));
 
 /// The default connect timeout, which matches boto3's. It's long because connecting over a slow
 /// link takes several round trips, and each unresponsive DNS server adds five seconds.
 pub(in crate::cloud) const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A client option that can't be parsed. Omits the value, which may contain a password.
-#[derive(Debug)]
-pub(in crate::cloud) struct InvalidOption {
-    pub(in crate::cloud) key: Key,
-    pub(in crate::cloud) hint: &'static str,
-}
-
-impl fmt::Display for InvalidOption {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the option {} is invalid", self.key.as_ref())
-    }
-}
-
-impl std::error::Error for InvalidOption {}
-
-impl From<InvalidOption> for Error {
-    fn from(option: InvalidOption) -> Self {
-        Self::Generic { store: "Config", source: option.into() }
-    }
-}
 
 /// Returns our default HTTP client options, which the user's settings may override.
 ///

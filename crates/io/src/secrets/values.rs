@@ -1,6 +1,6 @@
-//! Redacts a request's secrets from the error response to that request.
+//! Finds the secrets in a request or a profile, and hides those values in a message about it.
 //!
-//! A service, or a gateway in front of it, may echo the request in any format. Searching for known
+//! A service, or a gateway in front of it, may echo a request in any format. Searching for known
 //! patterns wouldn't be enough: a token can look like anything, and Google's identity federation
 //! lets the user choose the header names. Instead, we search the response for the values that we
 //! sent.
@@ -12,19 +12,14 @@ use http::header::AUTHORIZATION;
 use object_store::client::HttpRequest;
 use url::form_urlencoded;
 
-use crate::config::redact::{HIDDEN, is_secret, may_be_key};
+use crate::secrets::detection::{HIDDEN, ends_with_any, is_secret, may_be_key};
 
 /// Headers that never carry credentials. Any other header might.
 const PUBLIC_HEADERS: [&str; 5] =
     ["accept", "content-type", "host", "metadata-flavor", "x-amz-date"];
 
-/// Headers of a store request whose entire value is a secret.
-const SECRET_HEADERS: [&str; 4] = [
-    "x-amz-s3session-token",
-    "x-amz-security-token",
-    "x-amz-server-side-encryption-customer-key",
-    "x-ms-encryption-key",
-];
+/// Suffixes of a store's headers and of a profile's keys whose entire value is a secret.
+const SECRET_ENDINGS: [&str; 4] = ["key", "password", "secret", "token"];
 /// Shorter tokens are dummy values for an emulator. They aren't redacted, because that could garble
 /// a phrase by which we recognise an error.
 const MIN_TOKEN_LEN: usize = 16;
@@ -34,7 +29,7 @@ const MAX_CODE_LEN: usize = 64;
 
 /// Like [`hide`], but preserves the store's error code even if a secret contains it. We need the
 /// code to decide whether an object is absent (hazard H30) and whether to retry.
-pub(super) fn hide_around_code(secrets: &[String], body: &str) -> String {
+pub(crate) fn hide_around_code(secrets: &[String], body: &str) -> String {
     if let Some((before, rest)) = body.split_once("<Code>")
         && let Some((code, after)) = rest.split_once("</Code>")
         && code.len() <= MAX_CODE_LEN
@@ -46,7 +41,7 @@ pub(super) fn hide_around_code(secrets: &[String], body: &str) -> String {
 }
 
 /// Redacts `secrets` from `text`, regardless of how they were escaped.
-pub(in crate::cloud) fn hide(secrets: &[String], text: &str) -> String {
+pub(crate) fn hide(secrets: &[String], text: &str) -> String {
     let mut pieces = Vec::new();
     for secret in secrets {
         // For a header value like `Basic SECRET`, the service may echo only the last word.
@@ -77,7 +72,7 @@ pub(in crate::cloud) fn hide(secrets: &[String], text: &str) -> String {
 }
 
 /// Returns the possible secrets in the headers, query and body of a request for credentials.
-pub(in crate::cloud) fn of_login(request: &HttpRequest) -> Vec<String> {
+pub(crate) fn of_login(request: &HttpRequest) -> Vec<String> {
     let mut secrets = Vec::new();
     for (name, value) in request.headers() {
         if !PUBLIC_HEADERS.contains(&name.as_str()) {
@@ -107,7 +102,7 @@ pub(in crate::cloud) fn of_login(request: &HttpRequest) -> Vec<String> {
 
 /// Returns the password of a request with Basic authentication, which a service may echo decoded.
 fn basic_password(request: &HttpRequest) -> Option<String> {
-    let encoded = request.headers().get(AUTHORIZATION)?.as_bytes().strip_prefix(b"Basic ")?;
+    let encoded = authorization(request).strip_prefix("Basic ")?;
     let pair = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
     let (_, password) = pair.split_once(':')?;
     Some(password.to_owned())
@@ -115,11 +110,12 @@ fn basic_password(request: &HttpRequest) -> Option<String> {
 
 /// Returns the secrets in a store request: tokens, the encryption key, the SAS signature, and any
 /// secret key that was put in the wrong setting.
-pub(super) fn of_store_request(request: &HttpRequest) -> Vec<String> {
-    let header = |name: &str| request.headers().get(name)?.to_str().ok();
-    let bearer = header(AUTHORIZATION.as_str()).and_then(|value| value.strip_prefix("Bearer "));
-    let in_headers = SECRET_HEADERS.into_iter().filter_map(header).chain(bearer);
-    let mut secrets: Vec<_> = in_headers.map(str::to_owned).collect();
+pub(crate) fn of_store_request(request: &HttpRequest) -> Vec<String> {
+    let bearer = authorization(request).strip_prefix("Bearer ");
+    let headers = request.headers().iter();
+    let named = headers.filter(|(name, _)| ends_with_any(name.as_str(), &SECRET_ENDINGS));
+    let values = named.filter_map(|(_, value)| value.to_str().ok());
+    let mut secrets: Vec<_> = values.chain(bearer).map(str::to_owned).collect();
 
     let query = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
     secrets.extend(query.filter(|(name, _)| name == "sig").map(|(_, value)| value.into_owned()));
@@ -132,14 +128,60 @@ pub(super) fn of_store_request(request: &HttpRequest) -> Vec<String> {
 /// Returns the access key ID or region of an S3 request if it looks like a misplaced secret key.
 /// Stores echo both values when they reject them.
 fn in_credential_scope(request: &HttpRequest) -> Vec<String> {
-    let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let Some((_, rest)) = header.unwrap_or_default().split_once("Credential=") else {
+    let Some((_, rest)) = authorization(request).split_once("Credential=") else {
         return Vec::new();
     };
     // The format is ID/DATE/REGION/SERVICE/aws4_request. Split from the right, because a secret key
     // used as the ID may contain slashes.
     let scope = rest.split(',').next().unwrap_or_default();
     scope.rsplitn(5, '/').filter(|part| may_be_key(part)).map(str::to_owned).collect()
+}
+
+fn authorization(request: &HttpRequest) -> &str {
+    request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+/// Returns the words in the `value` of a profile's `key` that may be secrets.
+///
+/// A secret can end up in another key's value if its line is indented, if a line break is lost, or
+/// if it's pasted after the wrong key. boto3 may still work with such a profile, so we use the value
+/// as is. But our errors quote values, and so do STS and a `credential_process`.
+#[cfg(feature = "aws-base")]
+pub(crate) fn of_profile_value(key: &str, value: &str) -> Vec<String> {
+    let mut secrets = Vec::new();
+    let mut previous = key;
+    for (index, line) in value.lines().enumerate() {
+        let is_separator = |sign: char| sign.is_whitespace() || matches!(sign, '=' | '"' | '\'');
+        for word in line.split(is_separator).filter(|word| !word.is_empty()) {
+            // A password can look like any other word, so we also go by its position.
+            let is_alone_on_continued_line = index > 0 && word == line;
+            let follows_name = ends_with_any(previous.trim_end_matches(':'), &SECRET_ENDINGS);
+            if follows_name || is_alone_on_continued_line || !looks_harmless(word) {
+                secrets.push(word.to_owned());
+            }
+            previous = word;
+        }
+    }
+    secrets
+}
+
+/// Whether `word` looks like ordinary text, a role ARN, a variable name or a file path.
+#[cfg(feature = "aws-base")]
+fn looks_harmless(word: &str) -> bool {
+    use std::path::Path;
+
+    use crate::secrets::detection::is_plain;
+
+    let is_in_name = |sign: char| sign.is_ascii_uppercase() || sign == '_';
+    let is_variable = word.contains('_') && word.chars().all(is_in_name);
+    // A secret key may contain slashes too, but unlike a path it won't start with an existing
+    // directory (other than the root).
+    let is_directory = |path: &Path| path.parent().is_some() && path.is_dir();
+
+    is_plain(word)
+        || is_variable
+        || word.starts_with("arn:")
+        || Path::new(word).ancestors().any(is_directory)
 }
 
 /// Whether `text` is a common value like `0` or `true`. Redacting those would only garble the

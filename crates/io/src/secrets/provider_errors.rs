@@ -1,22 +1,20 @@
-//! Explains in our own words why one of `reqsign`'s credential providers failed.
+//! Explains in our own words why a credential provider of `reqsign` or `object_store` failed.
 //!
-//! Its errors quote the files, responses and program output that it can't parse, and all of those
-//! hold secrets. So we use an error's text only to choose one of our sentences. The exceptions are
-//! our own errors, and the [`REFUSALS`].
+//! Their errors quote the files, responses and program output that they can't parse, and all of
+//! those hold secrets. We only pass on a service's refusal, which our HTTP client has redacted.
 
 use proto::types::error::{Error, ErrorKind, chain, with_causes};
 
-use crate::cloud::credentials::diagnosis::json_fault;
+use crate::secrets::builder_errors::json_fault;
 
 /// The beginnings of errors that pass on why a service or a program refused. We show these, because
-/// nothing else gives the reason. Our HTTP client has already redacted the responses.
-const REFUSALS: [&str; 7] = [
+/// nothing else gives the reason.
+const REFUSALS: [&str; 6] = [
     "ECS metadata endpoint returned unexpected status 4",
     "ECS metadata service error",
     "ECS task not authorized",
     "IMDS access denied",
     "IMDS server error",
-    "SSO endpoint returned status",
     "executable credential source failed",
 ];
 
@@ -33,15 +31,13 @@ const EXPLANATIONS: &[(&str, &str)] = &[
     ("instance metadata not found", "it has no role for this host (status 404)"),
     ("not authorized to assume role", "the instance is not authorized to assume its role"),
     ("IMDS credentials expired", "the instance's credentials have expired"),
-    ("SSO token cache not found", "there is no token in ~/.aws/sso/cache: run `aws sso login`"),
-    ("aws sso login", "the token in ~/.aws/sso/cache is expired or invalid: run `aws sso login`"),
+    ("SSO token cache not found", "there is no token in ~/.aws/sso/cache"),
+    ("aws sso login", "the token in ~/.aws/sso/cache is expired or invalid"),
     (
         "in SSO configuration",
         "it needs sso_account_id, sso_role_name, sso_region and sso_start_url",
     ),
     ("SSO session", "its sso-session section is missing, or contradicts the profile"),
-    ("failed to fetch SSO credentials", "no response from the SSO portal"),
-    ("SSO token refresh", "the SSO service did not refresh the token"),
     ("HOME directory not found", "HOME is not set"),
     // Azure
     ("subject token is empty", "it has no token"),
@@ -74,7 +70,7 @@ const EXPLANATIONS: &[(&str, &str)] = &[
 ];
 
 /// Returns why a provider failed, without any of the input that it couldn't parse.
-pub(in crate::cloud) fn explain(error: &reqsign_core::Error) -> String {
+pub(crate) fn explain(error: &reqsign_core::Error) -> String {
     if let Some(own) = chain(error).find(|cause| cause.is::<Error>()) {
         return with_causes(own);
     }
@@ -95,8 +91,26 @@ pub(in crate::cloud) fn explain(error: &reqsign_core::Error) -> String {
     text
 }
 
+/// Like [`explain`], for a provider of `object_store`.
+pub(crate) fn explain_built_in(error: &object_store::Error) -> String {
+    let text = match error {
+        // Leave out the "Generic … error" prefix.
+        object_store::Error::Generic { source, .. } => with_causes(&**source),
+        other => with_causes(other),
+    };
+    if !text.starts_with("Error performing token request") {
+        "the credential service's response has no usable token: check its address".to_owned()
+    } else if text.contains("Invalid Header Value") {
+        // All other headers come from settings, which we've already validated.
+        "the environment variable IDENTITY_HEADER has a line break or an unusual character"
+            .to_owned()
+    } else {
+        text
+    }
+}
+
 /// Creates an error for `reqsign` to pass back to us, which [`explain`] then shows in full.
-pub(in crate::cloud) fn own_error(
+pub(crate) fn own_error(
     message: String,
     cause: Option<Box<dyn std::error::Error + Send + Sync>>,
 ) -> reqsign_core::Error {

@@ -1,20 +1,14 @@
-//! Keeps secrets out of messages, logs and variables. Used by both the library and the CLI.
+//! Decides which parts of a user's settings may be shown, and finds secrets in the wrong place.
 //!
 //! A typo can put a secret anywhere in a setting, so it isn't enough to hide the places where
-//! secrets belong. Instead, we show a setting only if we could parse it or if it's *plain*. Plain
-//! text consists of the short words and limited punctuation of an ordinary path, which no cloud key
-//! does. Hiding too much does little harm, because the user can look up the value where it was set.
-//!
-//! Third-party text, such as an HTTP client's error, has to stay readable. There, [`redact`] only
-//! removes the parts that could contain a secret.
+//! secrets belong. Instead, we show a setting only if we could parse it or if it's *plain*. Hiding
+//! too much does little harm, because the user can look up the value where it was set.
 
-use std::borrow::Cow;
 use std::path::Path;
 
-use percent_encoding::percent_decode_str;
-
-/// The placeholder shown instead of a possible secret.
-pub const HIDDEN: &str = "(hidden)";
+use crate::secrets::detection::{
+    HIDDEN, SECRET_NAMES, decoded, ends_with_any, has_secret_option, is_plain, is_plain_in_capitals,
+};
 
 /// The URL schemes that can name a store.
 const SCHEMES: [&str; 11] =
@@ -51,38 +45,8 @@ const PUBLIC_OPTIONS: [&str; 27] = [
     "user_agent",
 ];
 
-/// Name suffixes of the clouds' secrets, as used in options, connection strings and signed URLs.
-const SECRET_NAMES: [&str; 20] = [
-    "access_key",
-    "access_token",
-    "account_key",
-    "accountkey",
-    "aws_token",
-    "bearer_token",
-    "connection_string",
-    "encryption_key",
-    "key_base64",
-    "master_key",
-    "password",
-    "private_key",
-    "sas_key",
-    "sas_token",
-    "secret",
-    "security-token",
-    "session_token",
-    "sig",
-    "signature",
-    "storage_token",
-];
-
 /// Values that set a boolean or unset an option. They're safe to show under any option name.
 const SWITCH_VALUES: [&str; 9] = ["", "0", "1", "false", "no", "off", "on", "true", "yes"];
-
-/// The maximum length of a word in plain text, in bytes. This fits a Cloudflare account ID, but not
-/// a Cloudflare secret key, which is twice as long.
-const MAX_PLAIN_WORD: usize = 32;
-
-// Settings
 
 /// Returns a store URL, including its options, with possible secrets hidden.
 pub fn shown_url(url: &str) -> String {
@@ -189,52 +153,8 @@ pub fn shown_program(program: &str) -> String {
     }
 }
 
-/// Whether an option's name suggests that its value is a secret. This is only reliable for options
-/// that a store has accepted, since others may be misspelt.
-pub fn is_secret(option: &str) -> bool {
-    let name = option.to_ascii_lowercase();
-    // Azure connection strings contain a key.
-    let parts =
-        ["secret", "password", "token", "key", "credential", "signature", "sas", "connection"];
-    // An access key ID isn't secret, and helps to diagnose "access denied" errors.
-    parts.iter().any(|part| name.contains(part)) && !name.ends_with("_id")
-}
-
 fn is_public(option: &str) -> bool {
     ends_with_any(option, &PUBLIC_OPTIONS)
-}
-
-fn ends_with_any(name: &str, endings: &[&str]) -> bool {
-    let name = name.to_ascii_lowercase();
-    endings.iter().any(|ending| name.ends_with(ending))
-}
-
-/// Whether `text` looks like an ordinary path or address, such as
-/// `http://store.example:9000/My-Locks`.
-pub fn is_plain(text: &str) -> bool {
-    let text = text.replacen("://", "/", 1);
-    text.split('/').all(|part| {
-        // Only allow a colon before a port number. Any other colon could precede a password.
-        let without_port = match part.split_once(':') {
-            Some((host, port)) if port.parse::<u16>().is_ok() => host,
-            _ => part,
-        };
-        without_port.split(['.', '-', '_', '~', ',', ' ']).all(is_plain_word)
-    })
-}
-
-/// Like [`is_plain`], but for text with no lowercase letters, such as `STANDARD_IA` or a key ID.
-fn is_plain_in_capitals(text: &str) -> bool {
-    !text.contains(char::is_lowercase) && is_plain(&text.to_lowercase())
-}
-
-/// Whether `word` is short and alphanumeric, and each uppercase letter is followed by a lowercase
-/// one. Keys have uppercase letters in random positions.
-fn is_plain_word(word: &str) -> bool {
-    let mut after_capitals = word.split(char::is_uppercase).skip(1);
-    word.len() <= MAX_PLAIN_WORD
-        && word.chars().all(char::is_alphanumeric)
-        && after_capitals.all(|rest| rest.starts_with(char::is_lowercase))
 }
 
 // Secrets in the wrong place
@@ -284,20 +204,9 @@ pub fn has_option(text: &str) -> bool {
     has_secret_option(text) || text.split(['&', '?', ';']).skip(1).any(is_option)
 }
 
-/// Whether `word` could be a cloud secret key. The shortest have about 30 characters.
-#[cfg(feature = "__http")]
-pub(crate) fn may_be_key(word: &str) -> bool {
-    word.len() >= 24 && !is_plain(word)
-}
-
 /// Whether `name` is a non-secret option whose `value` accidentally includes a secret option.
 pub fn has_swallowed_secret(name: &str, value: &str) -> bool {
     is_public(name) && has_secret_option(value)
-}
-
-fn has_secret_option(text: &str) -> bool {
-    let mut before_equals_signs = text.rsplit('=').skip(1);
-    before_equals_signs.any(|before| ends_with_any(before.trim_end(), &SECRET_NAMES))
 }
 
 /// Returns the part of a URL before its query or fragment. This removes the options, but not a
@@ -306,128 +215,9 @@ pub fn before_query(text: &str) -> &str {
     text.split(['?', '#']).next().unwrap_or_default()
 }
 
-fn decoded(text: &str) -> Cow<'_, str> {
-    percent_decode_str(text).decode_utf8_lossy()
-}
-
-// Third-party text
-
-/// Removes the userinfo, query and fragment from every URL in `text`.
-///
-/// A word without a scheme also loses its query if the query contains `=`, since the word may be a
-/// mistyped URL.
-///
-/// Gateways can echo a request in other forms too, so this also hides:
-///
-/// - any word that still contains a secret option,
-/// - the value of a header that carries a token,
-/// - JSON Web Tokens.
-pub fn redact(text: &str) -> String {
-    let mut redacted = String::new();
-    let mut is_token = false;
-    for word in text.split_inclusive(is_separator) {
-        let body = word.trim_end_matches(is_separator);
-        let shown = redact_word(word);
-        let has_secret = is_token || has_web_token(body) || has_secret_option(&decoded(&shown));
-        if has_secret && !body.is_empty() {
-            redacted.push_str(HIDDEN);
-            redacted.push_str(&word[body.len()..]);
-        } else {
-            redacted.push_str(&shown);
-        }
-        if !body.is_empty() {
-            is_token = body == "Bearer" || ends_with_any(body, &["security-token:"]);
-        }
-    }
-    redacted
-}
-
-/// Whether `word` contains a JSON Web Token, recognised by its payload starting with `{"` in
-/// Base64. Users sometimes pass the token itself instead of its file's path, and the error then
-/// quotes that "path".
-fn has_web_token(word: &str) -> bool {
-    word.contains(".eyJ")
-}
-
-/// Redacts one word, which may include a trailing separator.
-///
-/// In a URL, the username and password are removed, and the query and fragment become `?…`.
-/// Trailing quotes and parentheses are kept. Other words are returned unchanged.
-fn redact_word(word: &str) -> String {
-    let (body, punctuation) = word.split_at(word.trim_end_matches(is_url_end).len());
-    let (scheme, rest) = match body.find("://") {
-        Some(at) => body.split_at(at + "://".len()),
-        None => ("", body),
-    };
-    let (mut location, query) = rest.split_at(rest.find(['?', '#']).unwrap_or(rest.len()));
-    // Leave the question mark on an ordinary word. Without a scheme, we only treat the rest as a
-    // query if it contains `=`.
-    if scheme.is_empty() && !query.contains('=') {
-        return word.to_owned();
-    }
-
-    // The userinfo ends at the last `@` before the path, since a password can contain `@` too.
-    // Without a scheme, the `@` is more likely part of an address like `user@host`.
-    let end_of_authority = location.find('/').unwrap_or(location.len());
-    if !scheme.is_empty()
-        && let Some(at) = location[..end_of_authority].rfind('@')
-    {
-        location = &location[at + 1..];
-    }
-
-    // Show that there was a query, so that users don't think their options were dropped.
-    let query = if query.is_empty() { "" } else { "?…" };
-    format!("{scheme}{location}{query}{punctuation}")
-}
-
-/// Whether a trailing `c` belongs to the surrounding sentence rather than the URL. Such characters
-/// are restored after redaction. Otherwise the closing quote of `'s3://b?key=x'` would be removed
-/// with the query.
-fn is_url_end(c: char) -> bool {
-    is_separator(c) || matches!(c, '\'' | '(' | ')')
-}
-
-/// Whether `c` can't occur in a URL. `'` and parentheses aren't separators, because a password can
-/// contain them, and splitting there would print the rest of the password.
-fn is_separator(c: char) -> bool {
-    c.is_whitespace() || matches!(c, '"' | '`' | '>' | '<')
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn redact_removes_only_secrets() {
-        assert_eq!(
-            redact("cannot open s3://key:secret@host/b/p?aws_secret=abc (or x://y)"),
-            "cannot open s3://host/b/p?… (or x://y)"
-        );
-        assert_eq!(redact("az://c/p#k?s: no, why?"), "az://c/p?… no, why?");
-        assert_eq!(redact("the \"typo?key=abc\" is bad"), "the \"typo?…\" is bad");
-        assert_eq!(redact("no url at all: 1/2, a@b?"), "no url at all: 1/2, a@b?");
-        assert_eq!(redact("ends in ://"), "ends in ://");
-        let quoted = "at 'http://u:a'b(c@host/p', s3://b?key=a'b";
-        assert_eq!(redact(quoted), "at 'http://host/p', s3://b?…");
-    }
-
-    #[test]
-    fn redact_hides_a_request_that_is_quoted_in_parts() {
-        assert_eq!(redact("bad query <b>sv=1&amp;sig=abc</b>"), "bad query <b>(hidden)</b>");
-        assert_eq!(redact("to %2Fc%3Fsv%3D1%26sig%3Dabc now"), "to (hidden) now");
-        assert_eq!(redact("Authorization: Bearer  abc x"), "Authorization: Bearer  (hidden) x");
-        assert_eq!(redact("X-Amz-Security-Token: abc"), "X-Amz-Security-Token: (hidden)");
-    }
-
-    #[test]
-    fn is_secret_goes_by_the_name() {
-        for name in ["AWS_SESSION_TOKEN", "azure_storage_sas_key", "connection_string"] {
-            assert!(is_secret(name), "{name}");
-        }
-        for name in ["aws_region", "aws_access_key_id", "azure_storage_account_name"] {
-            assert!(!is_secret(name), "{name}");
-        }
-    }
 
     #[test]
     fn what_is_neither_understood_nor_plain_is_hidden() {

@@ -1,15 +1,22 @@
 //! Explains in our own words why `object_store` rejected a store's settings.
-//!
-//! Its errors can quote a secret in any form: the PEM parser, for example, prints a private key as
-//! a list of numbers. No filter can know all the forms, so we use an error's text only to choose
-//! one of our sentences. An error that we don't recognise gets a general one.
 
 use std::collections::BTreeMap;
 
 use proto::types::error::{Error, ErrorKind, chain, with_causes};
 
-use crate::cloud::http::options::InvalidOption;
-use crate::cloud::settings::Settings;
+/// A client option that can't be parsed. Omits the value, which may contain a password.
+#[derive(Debug, thiserror::Error)]
+#[error("the option {} is invalid", .key.as_ref())]
+pub(crate) struct InvalidOption {
+    pub(crate) key: object_store::ClientConfigKey,
+    pub(crate) hint: &'static str,
+}
+
+impl From<InvalidOption> for object_store::Error {
+    fn from(option: InvalidOption) -> Self {
+        Self::Generic { store: "Config", source: option.into() }
+    }
+}
 
 /// A mistake that a builder reports.
 struct Mistake {
@@ -124,37 +131,33 @@ const MISTAKES: &[Mistake] = &[
 ];
 
 /// What we need from a store's settings to say which of them is at fault.
-#[derive(Clone)]
-pub(in crate::cloud) struct Diagnosis {
+#[derive(Clone, Default)]
+pub(crate) struct Diagnosis {
     /// Maps each setting's canonical name to a phrase that says where it was set.
     origins: BTreeMap<String, String>,
     values: BTreeMap<String, String>,
 }
 
 impl Diagnosis {
-    pub(in crate::cloud) fn new<K>(settings: &Settings<K>) -> Self {
-        let mut origins = BTreeMap::new();
-        let mut values = BTreeMap::new();
-        for setting in settings.iter() {
-            origins.insert(setting.name.clone(), setting.shown_origin());
-            values.insert(setting.name.clone(), setting.value.clone());
-        }
-        Self { origins, values }
+    /// Records the setting with this canonical `name`.
+    pub(crate) fn add(&mut self, name: &str, value: &str, origin: String) {
+        self.origins.insert(name.to_owned(), origin);
+        self.values.insert(name.to_owned(), value.to_owned());
     }
 
     /// Records the application default credentials file, unless a setting already names it.
     #[cfg(feature = "gcp-base")]
-    pub(in crate::cloud) fn add_default_credentials(&mut self, path: &str) {
+    pub(crate) fn add_default_credentials(&mut self, path: &str) {
         self.origins.entry(DEFAULT_CREDENTIALS.to_owned()).or_insert(format!("the file {path}"));
     }
 
     /// Says where the setting `name` was set, as in "the environment variable AWS_REGION".
-    pub(in crate::cloud) fn origin(&self, name: &str) -> String {
+    pub(crate) fn origin(&self, name: &str) -> String {
         self.origins.get(name).cloned().unwrap_or_else(|| format!("the setting {name}"))
     }
 
     /// Converts a builder's error into one that quotes no setting, and has no cause that could.
-    pub(in crate::cloud) fn explain(&self, error: &object_store::Error) -> Error {
+    pub(crate) fn explain(&self, error: &object_store::Error) -> Error {
         // Our own errors, such as the one for missing root certificates, are safe to show.
         if let Some(own) = chain(error).find_map(|cause| cause.downcast_ref::<Error>()) {
             return own.clone();
@@ -198,7 +201,7 @@ impl Diagnosis {
 }
 
 /// Describes a JSON parser's error without its message, which quotes unexpected values.
-pub(in crate::cloud) fn json_fault(error: &serde_json::Error) -> String {
+pub(crate) fn json_fault(error: &serde_json::Error) -> String {
     if error.is_io() {
         "it cannot be read".to_owned()
     } else if error.is_data() {
