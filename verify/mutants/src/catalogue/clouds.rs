@@ -125,7 +125,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[replace(
             "crates/io/src/transport/error_parsing.rs",
-            "Some(404) || «quotes_404»",
+            "self.status == Some(404)",
             "false",
         )],
     },
@@ -145,7 +145,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         caught_by: Rust("it", "stores::store_answers::words_of_a_name_do_not_decide_an_absence"),
         edits: &[replace(
             "crates/io/src/transport/error_parsing.rs",
-            "let quotes_404 = «is_http»",
+            "let is_trusted = «is_http || !is_ordinary»",
             "true",
         )],
     },
