@@ -90,10 +90,7 @@ where
             return Ok(());
         }
         // This is `None` for `UNSIGNED-PAYLOAD`.
-        let digest: Option<Vec<u8>> = headers.get("x-amz-content-sha256").and_then(|hex| {
-            let byte = |digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
-            hex.as_bytes().chunks(2).map(byte).collect()
-        });
+        let digest = headers.get("x-amz-content-sha256").and_then(|it| hex::decode(it).ok());
         let credential = self.credentials.get_credential().await?;
         let region = self.builder.get_config_value(&object_store::aws::AmazonS3ConfigKey::Region);
         let region = region.unwrap_or_else(|| "us-east-1".to_owned());
