@@ -9,10 +9,10 @@ use futures::future::{BoxFuture, FutureExt};
 #[cfg(feature = "__http")]
 use leaselock_io::config::credentials::{Callback, CallbackError, Credentials, RefreshReason};
 use leaselock_io::config::options::Endpoint;
-use leaselock_io::config::redact;
 use leaselock_io::runtime::clock::{Clock, timeout};
 use leaselock_io::runtime::tasks::{TaskRuntime, Tasks};
 use leaselock_io::runtime::variables::Variables;
+use leaselock_io::secrets;
 use object_store::ObjectStore;
 use proto::types::error::{Error, ErrorKind, Result};
 #[cfg(feature = "__internals")]
@@ -78,7 +78,7 @@ impl StoreLocation {
     /// Returns the location in a form that is safe to log. A URL's options may contain credentials.
     fn without_secrets(&self) -> String {
         match self {
-            Self::Url(url) => redact::shown_location(url),
+            Self::Url(url) => secrets::shown_location(url),
             Self::Objects(objects) => objects.to_string(),
         }
     }

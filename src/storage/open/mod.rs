@@ -22,13 +22,13 @@ use leaselock_io::cloud;
 use leaselock_io::config::credentials::Callback;
 use leaselock_io::config::options::Endpoint;
 pub(crate) use leaselock_io::config::options::OpenOptions;
-use leaselock_io::config::redact::{self, before_query};
 use leaselock_io::config::url_parts::{
     azure_domain, invalid_url, looks_like_azurite, option_name, options_in, prefix_in,
     remove_secrets, with_prefix,
 };
 use leaselock_io::platform;
 use leaselock_io::runtime::variables::Variables;
+use leaselock_io::secrets::{self, before_query};
 use leaselock_io::transport::Transport;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreScheme};
@@ -224,7 +224,7 @@ fn reject_tilde(text: &str, variables: &Variables) -> Result<()> {
         return Ok(());
     }
     // Echo only a plain path, since any other text may be a secret.
-    let below_home = path.strip_prefix("~/").filter(|rest| redact::is_plain(rest));
+    let below_home = path.strip_prefix("~/").filter(|rest| secrets::is_plain(rest));
     let directory = below_home.and_then(|rest| Some(variables.home()?.join(rest)));
     let url = directory.and_then(|directory| Url::from_file_path(directory).ok());
     let url = url.as_ref().map_or("file:// before its absolute path", Url::as_str);
@@ -266,7 +266,7 @@ fn not_a_url(text: &str, error: url::ParseError) -> Error {
     // Echo only a plain path in the hint, since any other text may be a secret. Neither hint
     // applies on Windows, which has no directory store.
     if cfg!(unix)
-        && redact::is_plain(text)
+        && secrets::is_plain(text)
         && !text.contains(':')
         && let Ok(path) = std::path::absolute(text)
         && let Ok(url) = Url::from_file_path(path)
@@ -285,7 +285,8 @@ fn not_a_url(text: &str, error: url::ParseError) -> Error {
 fn reject_misleading(text: &str, url: &Url) -> Result<()> {
     // Check both the raw and the parsed URL: the parser drops surrounding whitespace and embedded
     // line breaks.
-    if let Some(fault) = redact::misplaced_secret(text).or(redact::misplaced_secret(url.as_str())) {
+    if let Some(fault) = secrets::misplaced_secret(text).or(secrets::misplaced_secret(url.as_str()))
+    {
         return Err(invalid_url(text, fault));
     }
     // Ignoring the fragment would make `team#1` and `team#2` the same store. An empty fragment, as
@@ -350,7 +351,7 @@ fn reject_variables(text: &str, url: &Url) -> Result<()> {
 /// break. Later errors would otherwise print the secret as part of a host, profile or file name.
 fn reject_joined_options(options: &OpenOptions) -> Result<()> {
     for (name, value) in &options.store_options {
-        if redact::has_swallowed_secret(name, value) {
+        if secrets::has_swallowed_secret(name, value) {
             let option = option_name(name, value);
             let message = format!("the store option {option} has a secret option within its value");
             let hint = "pass each option separately; in a URL, separate options with &";
@@ -419,7 +420,7 @@ fn scheme_of(text: &str, url: &Url) -> Result<ObjectStoreScheme> {
         // the hint only if it can't contain a password.
         let is_cloud = ["s3", "s3a", "gs", "az", "azure"].contains(&url.scheme());
         let path = url.path().trim_start_matches('/');
-        let is_safe = redact::is_plain(path) && !text.contains('@');
+        let is_safe = secrets::is_plain(path) && !text.contains('@');
         if is_cloud && url.host().is_none() && !path.is_empty() && is_safe {
             return invalid.with_hint(format!("write {}://{path}", url.scheme()));
         }
@@ -562,7 +563,7 @@ fn unusable_directory(root: &std::path::Path, error: object_store::Error) -> Err
 /// [rule](key::check_prefix).
 fn full_prefix(from_url: &Path, options: &OpenOptions) -> Result<Path> {
     let below = options.prefix.as_deref().unwrap_or_default();
-    if redact::has_option(below) {
+    if secrets::has_option(below) {
         let message = "the prefix has a store option in it, which may be a secret";
         return Err(Error::new(ErrorKind::InvalidUrl, message)
             .with_hint("remove the option from the prefix, and pass it separately"));

@@ -32,14 +32,15 @@ use object_store::client::{
 };
 use proto::types::error::{Error, ErrorKind, chain, with_causes};
 
+use crate::cloud::http::body;
 use crate::cloud::http::clients::{HttpClients, Route};
 use crate::cloud::http::options::CONNECT_TIMEOUT;
-use crate::cloud::http::{body, quoted_secrets};
 use crate::platform::{CONNECTION_REFUSED, UNKNOWN_HOST};
 use crate::runtime::clock::{BootTime, Clock, TimedOut, timeout};
 use crate::runtime::log_queue::log_later;
 use crate::runtime::mutex::Mutex;
 use crate::runtime::variables::Variables;
+use crate::secrets::values::{hide, of_login};
 use crate::transport::hints;
 
 /// How long to wait for a service that is known to exist before sending a copy of the request. This
@@ -362,8 +363,8 @@ async fn exchange(client: &HttpClient, request: HttpRequest) -> Result<Response<
     let (head, body) = client.execute(request.clone()).await?.into_parts();
     let mut body = body::read(body).await?;
     if !head.status.is_success() {
-        let secrets = quoted_secrets::of_login(&request);
-        body = quoted_secrets::hide(&secrets, &String::from_utf8_lossy(&body)).into();
+        let secrets = of_login(&request);
+        body = hide(&secrets, &String::from_utf8_lossy(&body)).into();
     }
     Ok(Response::from_parts(head, body))
 }

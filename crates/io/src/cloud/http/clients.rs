@@ -21,10 +21,11 @@ use reqwest::{Certificate, ClientBuilder, NoProxy, Proxy, redirect};
 use crate::cloud::http::ca_files::CaSource;
 use crate::cloud::http::certificates::{self, ROOTS_ARE_FILES};
 use crate::cloud::http::late_connections::LateConnections;
-use crate::cloud::http::options::{self, InvalidOption, is_on};
+use crate::cloud::http::options::{self, is_on};
 use crate::cloud::http::proxy::{self, ProxyVariable};
 use crate::config::options::OpenOptions;
 use crate::runtime::variables::Variables;
+use crate::secrets::builder_errors::InvalidOption;
 use crate::transport::hints::UnusableCaFile;
 
 #[derive(Clone, Debug, Default)]

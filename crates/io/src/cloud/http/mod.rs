@@ -22,4 +22,3 @@ mod late_connections;
 pub(super) mod options;
 pub mod pool;
 mod proxy;
-pub(super) use crate::secrets::values as quoted_secrets;

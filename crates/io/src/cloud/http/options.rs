@@ -18,7 +18,7 @@ use tower_service::Service;
 use crate::cloud::settings::means_on;
 use crate::config::duration;
 use crate::runtime::rng::SystemRandomness;
-pub(in crate::cloud) use crate::secrets::builder_errors::InvalidOption;
+use crate::secrets::builder_errors::InvalidOption;
 
 const USER_AGENT: &str = concat!("leaselock/", env!("CARGO_PKG_VERSION"));
 
