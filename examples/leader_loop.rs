@@ -5,6 +5,7 @@
 //!
 //! Run with `cargo run --example leader_loop`.
 
+use std::mem::DropGuard;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -79,7 +80,8 @@ async fn serve(
     mut stopped: watch::Receiver<()>,
 ) -> leaselock::Result<Option<u32>> {
     let work = async |leadership: &Leadership| {
-        let _end = ReportEnd(leadership.term());
+        // This prints even if the library drops the work because the lease was lost.
+        let _end = DropGuard::new(leadership.term(), |term| println!("term {term} ends"));
         println!("term {} begins", leadership.term());
         let mut batches = 0;
         while !leadership.is_stopping() {
@@ -103,15 +105,6 @@ async fn leader_after(
         if let Some(leader) = leader.filter(|leader| Some(leader.term) > former) {
             return Ok(leader.term);
         }
-    }
-}
-
-/// Prints a line when the work ends, even if the library drops the work because the lease was lost.
-struct ReportEnd(FencingToken);
-
-impl Drop for ReportEnd {
-    fn drop(&mut self) {
-        println!("term {} ends", self.0);
     }
 }
 

@@ -10,6 +10,7 @@
 //!
 //! Several actions concern *tickets*, the waiters' places in a lock's queue. See [`tickets`].
 
+use std::mem::DropGuard;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
@@ -53,40 +54,17 @@ pub(super) fn start(record: &RecordHandle, action: Action, spawn: Spawn) {
         _ => None,
     };
 
-    let mut stop_on_drop = StopOnDrop { record: Some(record.clone()) };
+    // The task is dropped early when the runtime shuts down, or when the machine panics while
+    // handling a response. Stop the record then, or the machine and its callers would wait forever.
+    let record = DropGuard::new(record.clone(), |record| record.stop());
     let task = async move {
-        // Always `Some`, since only the `disarm` below clears it.
-        if let Some(record) = &stop_on_drop.record {
-            run(record, action).await;
-        }
-        stop_on_drop.disarm();
+        run(&record, action).await;
+        DropGuard::dismiss(record);
         drop(shutdown_token);
     };
     match spawn {
         Spawn::Inline => services.detached_tasks.spawn_inline(task),
         Spawn::Background => services.detached_tasks.spawn(task),
-    }
-}
-
-/// Stops the record if its task is dropped before completing. That happens when the runtime shuts
-/// down, or when the machine panics while handling a response. Otherwise the machine and its
-/// callers would wait forever for the response.
-struct StopOnDrop {
-    record: Option<RecordHandle>,
-}
-
-impl StopOnDrop {
-    /// Called when the task has completed and owes the machine no response.
-    fn disarm(&mut self) {
-        self.record = None;
-    }
-}
-
-impl Drop for StopOnDrop {
-    fn drop(&mut self) {
-        if let Some(record) = &self.record {
-            record.stop();
-        }
     }
 }
 

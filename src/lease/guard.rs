@@ -20,6 +20,7 @@
 //! - The entry is one of the remaining members of a quorum.
 
 use std::fmt;
+use std::mem::DropGuard;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
@@ -1169,16 +1170,11 @@ async fn read_record(backend: &Weak<dyn LeaseBackend>) {
 pub(crate) async fn observe<T>(guards: &[LockGuard], work: impl Future<Output = T>) -> T {
     // Mark the guards here, because a guard may outlive a panic in its work, for example if tasks
     // share it.
-    struct MarkIfPanicking<'a>(&'a [LockGuard]);
-    impl Drop for MarkIfPanicking<'_> {
-        fn drop(&mut self) {
-            for guard in self.0 {
-                guard.state.mark_if_panicking();
-            }
+    let unwinding = DropGuard::new((), |()| {
+        for guard in guards {
+            guard.state.mark_if_panicking();
         }
-    }
-
-    let unwinding = MarkIfPanicking(guards);
+    });
     for guard in guards {
         guard.state.on_work_begun();
     }
@@ -1189,7 +1185,7 @@ pub(crate) async fn observe<T>(guards: &[LockGuard], work: impl Future<Output = 
     }
     // The work returned, so don't mark it as failed, even if it ran in a destructor during an
     // unrelated panic.
-    std::mem::forget(unwinding);
+    DropGuard::dismiss(unwinding);
     output
 }
 

@@ -18,6 +18,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::poll_fn;
+use std::mem::DropGuard;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
 
@@ -127,7 +128,11 @@ impl Holding {
         mut work: Pin<&mut impl Future<Output = T>>,
     ) -> impl Future<Output = T> {
         poll_fn(move |cx| {
-            let _entered = EnteredScope::new(self);
+            let _ = SCOPES.try_with(|scopes| scopes.borrow_mut().push(Arc::clone(self)));
+            // Pop the scope even if the work panics.
+            let _entered = DropGuard::new((), |()| {
+                let _ = SCOPES.try_with(|scopes| scopes.borrow_mut().pop());
+            });
             work.as_mut().poll(cx)
         })
     }
@@ -230,22 +235,6 @@ pub(crate) fn waits_for_itself(name: &str) -> Error {
         "remove one of the two calls and pass the guard on, or give the inner call a timeout; \
          keys and locks share a namespace",
     )
-}
-
-/// Keeps a scope on the stack, and pops it on drop, even if the work panics.
-struct EnteredScope(());
-
-impl EnteredScope {
-    fn new(holding: &Arc<Holding>) -> Self {
-        let _ = SCOPES.try_with(|scopes| scopes.borrow_mut().push(Arc::clone(holding)));
-        Self(())
-    }
-}
-
-impl Drop for EnteredScope {
-    fn drop(&mut self) {
-        let _ = SCOPES.try_with(|scopes| scopes.borrow_mut().pop());
-    }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! contender gets a majority. A contender that loses a round therefore releases the members it got
 //! and retries after a random delay, like a Raft candidate.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 
 use futures::future::{FutureExt, join_all, select_all};
@@ -47,27 +48,16 @@ pub(super) async fn acquire(
             () = reply.closed() => return acquisition.undo_round(),
             acquired = acquisition.run() => acquired,
         };
-        let _ = reply.send(acquired.map(|guard| Undelivered(Some(guard))));
+        // The caller may still be cancelled. Dropping the bare guard would then record an ordinary
+        // release, hiding from the next holder how the last real hold ended.
+        let abandon = |guard: LockGuard| drop(guard.abandon());
+        let _ = reply.send(acquired.map(|guard| DropGuard::new(guard, abandon)));
     });
     let result = result.await;
     log_queue::flush();
-    let guard = result.map_err(|_| ended_early())??.0.take().ok_or_else(ended_early)?;
+    let guard = DropGuard::dismiss(result.map_err(|_| ended_early())??);
     guard.state.on_delivered();
     Ok(guard)
-}
-
-/// A guard in transit to a caller that may be cancelled. Abandons the guard if dropped.
-///
-/// Dropping the bare guard would record an ordinary release, hiding from the next holder how the
-/// last real hold ended.
-struct Undelivered(Option<LockGuard>);
-
-impl Drop for Undelivered {
-    fn drop(&mut self) {
-        if let Some(guard) = self.0.take() {
-            drop(guard.abandon());
-        }
-    }
 }
 
 /// State carried from one round to the next.

@@ -9,9 +9,10 @@
 //! processes afterwards.
 
 use std::io;
+use std::mem::DropGuard;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use futures::future::{BoxFuture, FutureExt};
 use leaselock::inspect::HolderInfo;
@@ -73,11 +74,16 @@ fn says_gone(output: &[u8]) -> bool {
 async fn output_and_code(command: &str, holder: &HolderInfo) -> io::Result<Vec<u8>> {
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", WRAPPER, "sh", command]).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut group = ProcessGroup { leader: shell.process_group(0).spawn()? };
+    // The wrapper can't kill its process group itself if it has been stopped.
+    let mut leader = DropGuard::new(shell.process_group(0).spawn()?, |mut leader| {
+        // These calls fail only if the processes have already ended.
+        let _ = killpg(Pid::from_raw(leader.id().cast_signed()), Signal::SIGKILL);
+        let _ = leader.wait();
+    });
 
     // Defensive: we just asked for both pipes, so neither can be missing.
-    let input = group.leader.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
-    let output = group.leader.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+    let input = leader.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
+    let output = leader.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
     let mut input = Sender::from_owned_fd(OwnedFd::from(input))?;
     let output = Receiver::from_owned_fd(OwnedFd::from(output))?;
 
@@ -86,17 +92,4 @@ async fn output_and_code(command: &str, holder: &HolderInfo) -> io::Result<Vec<u
     let mut answer = Vec::new();
     output.take(MAX_OUTPUT).read_to_end(&mut answer).await?;
     Ok(answer)
-}
-
-/// Kills a process group on drop. The wrapper can't do that itself if it has been stopped.
-struct ProcessGroup {
-    leader: Child,
-}
-
-impl Drop for ProcessGroup {
-    fn drop(&mut self) {
-        // These calls fail only if the processes have already ended.
-        let _ = killpg(Pid::from_raw(self.leader.id().cast_signed()), Signal::SIGKILL);
-        let _ = self.leader.wait();
-    }
 }

@@ -9,6 +9,7 @@
 
 use std::fmt;
 use std::future::{pending, poll_fn};
+use std::mem::DropGuard;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -139,7 +140,9 @@ impl LeaseWatch {
         let mut not_held = self.not_held();
         let mut work = pin!(work);
         let output = poll_fn(|context| {
-            let _step = WorkStep::begin(&self);
+            // One poll may block its thread for any length of time, or panic.
+            self.begin_work();
+            let _step = DropGuard::new(&self, Self::end_work);
             // Poll the lease first, so that the clocks are checked before each poll of the work.
             if let Poll::Ready(phase) = not_held.poll_unpin(context) {
                 return Poll::Ready(Err(not_held_error(phase)));
@@ -233,22 +236,6 @@ impl LeaseWatch {
         for state in self.states() {
             state.update_running_work(&RunningWork::end);
         }
-    }
-}
-
-/// One poll of some work, which may block its thread for any length of time, or panic.
-struct WorkStep<'a>(&'a LeaseWatch);
-
-impl<'a> WorkStep<'a> {
-    fn begin(watch: &'a LeaseWatch) -> Self {
-        watch.begin_work();
-        Self(watch)
-    }
-}
-
-impl Drop for WorkStep<'_> {
-    fn drop(&mut self) {
-        self.0.end_work();
     }
 }
 

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
 use std::cell::Cell;
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -69,15 +70,6 @@ async fn state(election: &Election) -> LockState {
 
 fn text(text: &str) -> Payload {
     Payload::from_serialize(&text).expect("is small")
-}
-
-/// Sets the flag on drop.
-struct SetOnDrop(Arc<AtomicBool>);
-
-impl Drop for SetOnDrop {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::SeqCst);
-    }
 }
 
 async fn one_candidate_leads_at_a_time_and_terms_rise(test_store: TestStore) {
@@ -211,7 +203,8 @@ async fn work_is_dropped_after_a_loss_and_starts_again(test_store: TestStore) {
                 let again = dropped.load(Ordering::SeqCst);
                 started.send((leadership.term(), again)).expect("the test listens");
                 if !again {
-                    let _set_on_drop = SetOnDrop(Arc::clone(&dropped));
+                    let _set_on_drop =
+                        DropGuard::new((), |()| dropped.store(true, Ordering::SeqCst));
                     std::future::pending::<()>().await;
                 }
                 Ok::<_, Error>(leadership.term())
@@ -261,7 +254,7 @@ async fn shutdown_resigns_and_ends_campaigns_and_observers(test_store: TestStore
         async move {
             let work = async move |_: &Leadership| {
                 leads.store(true, Ordering::SeqCst);
-                let _set_on_drop = SetOnDrop(Arc::clone(&dropped));
+                let _set_on_drop = DropGuard::new((), |()| dropped.store(true, Ordering::SeqCst));
                 std::future::pending::<Result<()>>().await
             };
             election.lead(work).await

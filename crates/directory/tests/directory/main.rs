@@ -9,6 +9,7 @@ mod spelling;
 
 use std::fs;
 use std::fs::Permissions;
+use std::mem::DropGuard;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path as FilePath;
 use std::sync::Barrier;
@@ -535,7 +536,8 @@ fn readers_never_see_a_mixture() {
                     })
                 })
                 .collect();
-            let stop = Stop(&reading);
+            // The readers must exit even if the writer panics.
+            let stop = DropGuard::new((), |()| reading.store(false, Ordering::Relaxed));
             for n in 1..20_000 {
                 written.push(write(n));
                 if n >= 200 && changes.load(Ordering::Relaxed) >= 50 {
@@ -550,15 +552,6 @@ fn readers_never_see_a_mixture() {
         for (n, e_tag) in &seen {
             assert_eq!(&written[*n], e_tag);
         }
-    }
-}
-
-/// Stops the readers on drop, so that they exit even if the writer panics.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(false, Ordering::Relaxed);
     }
 }
 

@@ -11,6 +11,7 @@
 //! Only `FakeStore` uses this. Other stores' tasks aren't wrapped.
 
 use std::future::poll_fn;
+use std::mem::DropGuard;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
@@ -57,10 +58,10 @@ impl Activity {
     ) -> impl Future<Output = ()> + use<F> {
         let state = TaskState::Woken(self.begin());
         let tracker = Arc::new(Tracker { activity: self.clone(), state: Mutex::new(state) });
-        let tracked = EndsTracking(Arc::clone(&tracker));
+        // Stop tracking when the task finishes or its runtime drops it.
+        let tracker = DropGuard::new(tracker, |tracker| *tracker.state.lock() = TaskState::Ended);
 
         async move {
-            let _tracked = tracked;
             let waker = Waker::from(Arc::clone(&tracker));
             // Opt out of tokio's cooperative scheduling. It forces a busy task to yield and defers
             // the wake-up, so the task would look idle in between.
@@ -106,15 +107,6 @@ impl Wake for Tracker {
         *state = TaskState::Woken(self.activity.begin());
         drop(state);
         waker.wake();
-    }
-}
-
-/// Stops tracking a task when it finishes or its runtime drops it.
-struct EndsTracking(Arc<Tracker>);
-
-impl Drop for EndsTracking {
-    fn drop(&mut self) {
-        *self.0.state.lock() = TaskState::Ended;
     }
 }
 
