@@ -78,7 +78,7 @@ async fn held_lease_takes_at_most_3300_bytes() {
 
     let mut guards = Vec::with_capacity(LEASES);
     for number in 0..LEASES {
-        let lock = store.lock(format!("payments/{number}")).ttl(Duration::from_secs(3600));
+        let lock = store.lock(format!("payments/{number}")).ttl(Duration::from_hours(1));
         guards.push(lock.acquire().await.expect("acquires"));
         // Don't count the record. With a real bucket, it wouldn't be in this process's memory.
         objects.delete(&format!("payments/{number}.lock").into()).await.expect("deletes");

@@ -132,7 +132,7 @@ macro_rules! further_setters {
             /// The lock isn't released at that point, because the work may still be running. As
             /// after a crash, another process can acquire it once the lease expires, up to a TTL
             /// later.
-            max_hold(limit: std::time::Duration) = Some(limit), as in "Duration::from_secs(3600)";
+            max_hold(limit: std::time::Duration) = Some(limit), as in "Duration::from_hours(1)";
 
             /// Sets a payload to write to the record when the lock is acquired.
             ///

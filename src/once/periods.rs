@@ -49,7 +49,7 @@ const MAX_LATE_START: Duration = Duration::from_secs(30);
 /// Bounds on the skew tolerated between two clocks that fall in different periods. The tolerance is
 /// half a period, clamped to this range. The minimum covers the rounding of the store's timestamps.
 const MIN_CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
-const MAX_CLOCK_TOLERANCE: Duration = Duration::from_secs(300);
+const MAX_CLOCK_TOLERANCE: Duration = Duration::from_mins(5);
 
 /// The furthest into the future that a clock we trust can have moved a record's period.
 const MAX_LEAD: Duration = MAX_CLOCK_TOLERANCE.saturating_mul(2);

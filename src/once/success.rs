@@ -40,7 +40,7 @@ use crate::lease::options::LockOptions;
 ///
 /// This is a judgment call. It's long enough to cover a store restart or a credential refresh, but
 /// short enough that a caller whose access was permanently revoked finds out.
-pub(super) const DEFAULT_RECORD_TIMEOUT: Duration = Duration::from_secs(300);
+pub(super) const DEFAULT_RECORD_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// A store handle's successes that aren't known to have been recorded, indexed by key.
 ///

@@ -209,6 +209,8 @@ fn no_answer() -> Error {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn free(floor: u64) -> MemberReport {
@@ -239,8 +241,8 @@ mod tests {
         assert!(!tally.can_be_won());
 
         let (_, failure) = tally.take_failure(Phase::PreVote);
-        assert!(
-            matches!(failure, RoundFailure::Unreachable { answered: 0, failures } if failures.len() == 2)
+        assert_matches!(
+            failure, RoundFailure::Unreachable { answered: 0, failures } if failures.len() == 2
         );
     }
 
@@ -251,6 +253,6 @@ mod tests {
         tally.insert(1, free(7));
 
         let (_, failure) = tally.take_failure(Phase::Vote);
-        assert!(matches!(failure, RoundFailure::Unreachable { answered: 0, .. }));
+        assert_matches!(failure, RoundFailure::Unreachable { answered: 0, .. });
     }
 }

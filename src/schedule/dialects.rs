@@ -214,7 +214,7 @@ fn read_systemd(text: &str, expression: String) -> Option<Reading> {
 /// Translates a `systemd.time(7)` calendar event: either a keyword such as `daily`, or the form
 /// `[WEEKDAYS] [*-MONTH-DAY] [HOUR:MINUTE[:SECOND]]`.
 fn from_systemd(text: &str) -> Option<String> {
-    let text = text.strip_prefix("OnCalendar=").unwrap_or(text);
+    let text = text.trim_prefix("OnCalendar=");
     let expression = match text.to_ascii_lowercase().as_str() {
         "minutely" => "* * * * *",
         "hourly" => "@hourly",
@@ -266,7 +266,7 @@ fn from_calendar_event(text: &str) -> Option<String> {
 
 /// If `text` has the form `NAME(…)`, returns the part between the parentheses.
 fn argument_of<'a>(name: &str, text: &'a str) -> Option<&'a str> {
-    Some(text.strip_prefix(name)?.strip_prefix('(')?.strip_suffix(')')?.trim())
+    Some(text.strip_prefix(name)?.strip_circumfix('(', ')')?.trim())
 }
 
 fn is_valid(expression: &str) -> bool {

@@ -93,7 +93,7 @@ fn watch_the_clock(
     from: SystemTime,
     to: SystemTime,
 ) -> Vec<SystemTime> {
-    let tick = Duration::from_secs(15 * 60);
+    let tick = Duration::from_mins(15);
     let clock = |time: SystemTime| zone.to_datetime(Timestamp::try_from(time).unwrap());
 
     let mut firings = Vec::new();
@@ -166,7 +166,7 @@ fn every_instant_around_a_change_is_in_the_period_that_it_is_given() {
     for zone in [BERLIN, NEW_YORK, LORD_HOWE, SANTIAGO] {
         let rules = zone::built_in(zone).unwrap();
         for change in rules.following("2024-01-01T00:00:00Z".parse().unwrap()).take(2) {
-            let from = at(&change.timestamp().to_string()) - Duration::from_secs(2 * 3600);
+            let from = at(&change.timestamp().to_string()) - Duration::from_hours(2);
             for text in CASES.iter().map(|case| case.text).chain(["35m", "100m", "*/5 * * * *"]) {
                 let schedule = schedule(text, zone);
                 let mut period = schedule.period_at(from).unwrap();

@@ -22,7 +22,7 @@ pub(super) const USUAL_SKEW: Duration = Duration::from_secs(10);
 /// `once_per` tolerates a skew of half a period between the host's clock and the store's, clamped
 /// to these bounds.
 const MIN_CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
-const MAX_CLOCK_TOLERANCE: Duration = Duration::from_secs(300);
+const MAX_CLOCK_TOLERANCE: Duration = Duration::from_mins(5);
 
 /// How far in the future a record's period may start, or its last write may be dated. A new
 /// `once_per` call applies the same limit to the period.
@@ -280,7 +280,7 @@ impl<'a> Activity<'a> {
             }
             Self::Crashed(holder) => Some(format!("{CRASH} on {}", host_name(&holder.owner))),
             Self::Paused(HolderInfo { owner, .. }) => {
-                let note = owner.note.as_ref().map(|note| format!(": {note}")).unwrap_or_default();
+                let note = owner.note.as_ref().map_or_default(|note| format!(": {note}"));
                 Some(format!("held by {} on {}{note}", owner.label, host_name(owner)))
             }
         }

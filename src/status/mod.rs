@@ -229,7 +229,7 @@ impl StatusQuery {
 
     /// Fails if `name` is the prefix of a batch. Called for names that aren't scheduled jobs.
     async fn refuse_batch(&self, name: &str) -> Result<()> {
-        let prefix = name.strip_suffix('/').unwrap_or(name);
+        let prefix = name.trim_suffix('/');
         // This lookup is only a guess, so treat an error as "no batch". The caller reports a
         // problem with the name either way.
         let Ok(Some(_)) = Each::new(self.store.clone(), prefix.to_owned()).plan().await else {

@@ -11,7 +11,7 @@ use crate::schedule::{Period, Schedule};
 use crate::status::verdict::{PeriodOutcome, PeriodVerdict};
 
 /// Allows for a scheduler that starts the job late. This is also the default at healthchecks.io.
-const DEFAULT_GRACE: Duration = Duration::from_secs(60 * 60);
+const DEFAULT_GRACE: Duration = Duration::from_hours(1);
 
 /// A record keeps 16 past holds, which covers this many periods at two attempts each.
 const SHOWN_PERIODS: usize = 8;
@@ -105,7 +105,7 @@ impl<'a> Periods<'a> {
         let length = period.end().duration_since(period.start()).unwrap_or_default();
         let grace = self.grace.unwrap_or(DEFAULT_GRACE.min(length / 2));
         // Cap the grace period so that the sum can't overflow. A century is as good as forever.
-        let century = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+        let century = Duration::from_hours(36_500 * 24);
         Ok(firing + grace.min(century))
     }
 

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 /// The longest tokio timer that we set, so that a deadline of "never" can't overflow tokio's clock.
 /// A longer sleep sets a new timer when this one fires.
-const MAX_TIMER: Duration = Duration::from_secs(365 * 24 * 3600);
+const MAX_TIMER: Duration = Duration::from_hours(365 * 24);
 
 /// Clones share the same time.
 #[derive(Clone, Debug)]

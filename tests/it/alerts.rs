@@ -29,7 +29,7 @@ fn every_alert_uses_metrics_that_exist() {
         assert!(used.len() > 6, "{used:?}");
         for name in used {
             // Prometheus appends this suffix to a histogram's name.
-            let histogram = name.strip_suffix("_bucket").unwrap_or(name);
+            let histogram = name.trim_suffix("_bucket");
             assert!(existing.contains(histogram), "{name} does not exist");
         }
     }

@@ -206,7 +206,7 @@ fn results_of_all_operations(current: &Record) -> Vec<(&'static str, Record)> {
 /// values.
 fn result_of_admission(current: &Record) -> Record {
     let owner = owner_with("\u{1}".repeat(128), Some("n".repeat(1024)));
-    let ttl = Duration::from_secs(24 * 60 * 60);
+    let ttl = Duration::from_hours(24);
     let wishes = [
         (i64::MIN, Mode::Shared, 1),
         (0, Mode::Shared, 65_536),
@@ -251,7 +251,7 @@ fn results_of_acquire(current: &Record) -> Vec<(&'static str, Record)> {
         kind: current.kind,
         access,
         id: new_id(),
-        ttl: Duration::from_secs(24 * 60 * 60),
+        ttl: Duration::from_hours(24),
         owner: owner_with("\u{1}".repeat(128), Some("n".repeat(1024))),
         payload: Some(payload()),
         token_floor: FencingToken::new(0).expect("is in range"),

@@ -5,6 +5,7 @@
 //! The holder, the contender and the store each have their own clock. Real time is measured in
 //! nanoseconds, and none of them can read it.
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -292,7 +293,7 @@ fn takeover_comes_after_the_holder_stops_trusting_its_lease() {
 fn worst_case(faster: u64, store: Option<StoreClocks>) -> Result<Option<ExpiryRule>, Duration> {
     let at_start = 1_000_000_000_000_000;
     let fast = LinearClock { rate: SLOWEST + faster, at_start };
-    let ttl = Duration::from_secs(3600);
+    let ttl = Duration::from_hours(1);
     let scenario = Scenario {
         ttl,
         holder: LinearClock { rate: SLOWEST, at_start },
@@ -314,9 +315,9 @@ fn takeover_is_too_early_only_if_clocks_exceed_the_margin() {
         margin: Duration::ZERO,
     };
     for store in [None, Some(clocks)] {
-        assert!(matches!(worst_case(MARGIN, store), Ok(Some(_))), "13 % are within the margin");
+        assert_matches!(worst_case(MARGIN, store), Ok(Some(_)), "13 % are within the margin");
         let trusted_for = worst_case(140_000, store).expect_err("14 % are not");
-        assert!(trusted_for < holder_validity(Duration::from_secs(3600)) / 50, "{trusted_for:?}");
+        assert!(trusted_for < holder_validity(Duration::from_hours(1)) / 50, "{trusted_for:?}");
     }
     // The next case is the reason for the four-second margin.
     let second = 1_000_000_000;

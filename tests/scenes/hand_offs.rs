@@ -1,5 +1,6 @@
 //! Measures how quickly a waiter notices that it's its turn, and what the polling costs.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
@@ -49,13 +50,13 @@ async fn duplicate_of_once_has_the_result_soon_after_the_work() {
                 ended = world.clock.now();
                 Ok::<_, Error>(tenths)
             };
-            assert!(matches!(first.once(&key).run(work).await, Ok(Outcome::Ran(_))));
+            assert_matches!(first.once(&key).run(work).await, Ok(Outcome::Ran(_)));
             ended
         };
         let repeating = async {
             world.clock.pass(ms(100)).await;
             let outcome = second.once(&key).run(async |_| Ok::<u32, Error>(0)).await;
-            assert!(matches!(outcome, Ok(Outcome::AlreadyDone(result)) if result == tenths));
+            assert_matches!(outcome, Ok(Outcome::AlreadyDone(result)) if result == tenths);
             world.clock.now()
         };
         let (ended, answered) = tokio::join!(paying, repeating);

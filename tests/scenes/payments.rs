@@ -1,5 +1,6 @@
 //! Measures many calls to `once`, each with a new key.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ fn stall_at_random(connection: &Bucket, seed: u64) {
 async fn pay(world: &World, store: &Store, key: usize) -> Duration {
     let once = store.once(key.to_string());
     let (paid, took) = world.clock.timed(once.run(async |_| Ok::<_, Error>(1))).await;
-    assert!(matches!(paid, Ok(leaselock::once::Outcome::Ran(1))), "{paid:?}");
+    assert_matches!(paid, Ok(leaselock::once::Outcome::Ran(1)));
     took
 }
 

@@ -374,7 +374,7 @@ impl AcquireRequest {
             _ => {
                 // All other requests have exactly one record.
                 let records = self.records().await?.records;
-                Ok(records.first().map(summary::lock_summary).unwrap_or_default())
+                Ok(records.first().map_or_default(summary::lock_summary))
             }
         }
     }

@@ -8,8 +8,7 @@ use leaselock::{FencingToken, HolderId};
 pub(crate) const DEFAULT_TTL: &str = "30s";
 /// The range of TTLs that the library accepts. The library itself checks only when acquiring a
 /// lock.
-pub(crate) const TTL: RangeInclusive<Duration> =
-    Duration::from_secs(1)..=Duration::from_secs(24 * 60 * 60);
+pub(crate) const TTL: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(24);
 
 /// The value of an option whose default is to have no time limit.
 pub(crate) const FOREVER: &str = "forever";

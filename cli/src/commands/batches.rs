@@ -32,7 +32,7 @@ pub(super) async fn resolve(store: &Store, name: &str) -> Result<Named, CliError
         Err(error) if error.kind() == ErrorKind::InvalidName => {}
         _ => return Ok(Named::Record(Box::new(own?))),
     }
-    let prefix = name.strip_suffix('/').unwrap_or(name);
+    let prefix = name.trim_suffix('/');
     if plan_of(store, prefix).await?.is_some() {
         return Ok(Named::Batch(prefix.to_owned()));
     }

@@ -18,7 +18,7 @@ use crate::output::layout::{self, CONTINUATION, DEFAULT_COLUMNS};
 use crate::output::{format, stdout};
 
 /// How long `--meet` waits for the other `doctor`, which may have to be started by hand.
-const MEETING_TIMEOUT: Duration = Duration::from_secs(120);
+const MEETING_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Runs the checks and prints the findings. The checks write scratch objects to the store. With
 /// `--meet`, they run together with a second `doctor` that was given the same name.

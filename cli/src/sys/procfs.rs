@@ -264,7 +264,7 @@ pub(crate) fn read(path: &str) -> Option<String> {
     // read.
     let mut bytes = Vec::with_capacity(4096);
     fs::File::open(path).ok()?.take(u64::MAX).read_to_end(&mut bytes).ok()?;
-    Some(String::from_utf8_lossy(&bytes).into_owned())
+    Some(String::from_utf8_lossy_owned(bytes))
 }
 
 /// Reads `/proc/PROCESS/stat`, where `process` is a pid or `self`. A file that cannot be parsed counts

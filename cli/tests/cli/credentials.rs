@@ -316,7 +316,7 @@ fn once(id: &str) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/credentials", listener.local_addr().unwrap());
     let now = clock_gettime(ClockId::CLOCK_REALTIME).unwrap();
-    let end = std::time::UNIX_EPOCH + Duration::from(now) + Duration::from_secs(180);
+    let end = std::time::UNIX_EPOCH + Duration::from(now) + Duration::from_mins(3);
     let end = humantime::format_rfc3339_seconds(end);
     let body = format!(
         r#"{{"AccessKeyId":"{id}","SecretAccessKey":"b","Token":"c","Expiration":"{end}"}}"#

@@ -1,5 +1,6 @@
 //! Tests `forget` with several keys, a batch or a folder, and `show` of a folder.
 
+use std::assert_matches;
 use std::fs;
 use std::io::{Read, Write};
 use std::process::{Command, Output, Stdio};
@@ -101,7 +102,7 @@ fn empty_variable_forgets_no_payment() {
         for name in ["payments/$id", "refunds/$id", "refunds$id", "payments/$id/", "$id/", "$id"] {
             let script = format!("id=; ll forget {options} \"{name}\"");
             let code = finish(&mut shell(&sandbox, &script)).status.code();
-            assert!(matches!(code, Some(1 | 64)), "{script}: {code:?}");
+            assert_matches!(code, Some(1 | 64), "{script}: {code:?}");
         }
     }
     sh(&sandbox, "ll forget --force payments/1 refunds/", 64);

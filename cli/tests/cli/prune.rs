@@ -19,7 +19,7 @@ use crate::support::{
     Running, Sandbox, assert_code, finish, leaselock, stderr, stdout, wait_until,
 };
 
-const AHEAD: Duration = Duration::from_secs(40 * 24 * 60 * 60);
+const AHEAD: Duration = Duration::from_hours(40 * 24);
 
 /// A store on an emulator, in which everything looks 40 days old to `prune`.
 struct OldStore {

@@ -1,6 +1,7 @@
 //! Tests for `leaselock run` under `timeout`, `nohup`, `xargs`, `make`, cron and a service manager,
 //! and in unusual environments.
 
+use std::assert_matches;
 use std::fs;
 use std::process::Output;
 
@@ -76,7 +77,7 @@ fn two_quick_signals_end_a_wait_and_delete_its_ticket() {
     waiting.signal(Signal::SIGCONT);
     // The exit code comes from whichever signal is handled first.
     let output = waiting.output();
-    assert!(matches!(output.status.code(), Some(130 | 143)), "{}", stderr(&output));
+    assert_matches!(output.status.code(), Some(130 | 143), "{}", stderr(&output));
     holder.signal(Signal::SIGTERM);
     holder.output();
     // If the waiter had left its ticket, that would block the lock for three times this timeout.

@@ -84,7 +84,7 @@ fn is_share(kind: &str, source: &str) -> bool {
             Some((program, _)) => program.rsplit('/').next().unwrap_or(program),
             None => source,
         },
-        _ => kind.strip_prefix("fuse.").unwrap_or(kind),
+        _ => kind.trim_prefix("fuse."),
     };
     // Mountpoint has another name in `/etc/fstab` than once it's mounted.
     SHARES.contains(&name) || BUCKETS.contains(&name) || name == "mount-s3"

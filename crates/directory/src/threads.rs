@@ -17,7 +17,7 @@ const MAX_THREADS: usize = 32;
 
 /// Keeps idle threads alive indefinitely, so that a process can still renew its leases when the OS
 /// refuses to create new threads.
-const KEEP_ALIVE: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+const KEEP_ALIVE: Duration = Duration::from_hours(36_500 * 24);
 
 #[derive(Debug)]
 pub(crate) struct Threads {

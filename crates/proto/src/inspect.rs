@@ -333,7 +333,7 @@ impl LockInfo {
             several => format!("{several} attempts"),
         };
         let Some(last) = self.last_failure() else { return format!("{count} went wrong") };
-        let reason = last.reason.as_ref().map(|reason| format!(", {reason}")).unwrap_or_default();
+        let reason = last.reason.as_ref().map_or_default(|reason| format!(", {reason}"));
         format!("{count} went wrong (the last: {}{reason})", last.ended)
     }
 

@@ -19,7 +19,7 @@ use crate::table::Error;
 const TICK: Duration = Duration::from_millis(20);
 /// How long to wait at the end of a run for the writers to take over, and then for them to stop.
 /// Even a very busy host needs far less.
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Something that happened to a writer. Writers print their events to stdout, one per line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

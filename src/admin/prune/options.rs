@@ -30,12 +30,12 @@ impl Default for PruneOptions {
 
 impl PruneOptions {
     /// The default for [`older_than`](Self::older_than): 30 days.
-    pub const DEFAULT_AGE: Duration = Duration::from_secs(30 * 24 * 3600);
+    pub const DEFAULT_AGE: Duration = Duration::from_hours(30 * 24);
     /// The minimum for [`older_than`](Self::older_than): one hour.
     ///
     /// By the time a record is deleted, every request sent before its last write must have either
     /// arrived or been dropped.
-    pub const MIN_AGE: Duration = Duration::from_secs(3600);
+    pub const MIN_AGE: Duration = Duration::from_hours(1);
 
     /// Creates the default options.
     pub fn new() -> Self {

@@ -57,14 +57,14 @@ pub(super) const OBJECT_NAME: &str = "checked-1";
 /// How long a result stays fresh. Older results are refreshed, because a server can be replaced
 /// without any visible sign. The value trades the cost of checks against how long such a
 /// replacement goes unnoticed.
-const VALID_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
+const VALID_FOR: Duration = Duration::from_hours(30 * 24);
 /// The age at which a result triggers a warning. The processes that use it may all be too
 /// short-lived to refresh it.
-const OVERDUE_AFTER: Duration = Duration::from_secs(90 * 24 * 3600);
+const OVERDUE_AFTER: Duration = Duration::from_hours(90 * 24);
 /// How far in the future a result may be dated and still be fresh. Without this limit, a result
 /// from a clock that was years ahead would stay fresh for years. One day tolerates hosts whose
 /// clocks are only off by a time zone.
-const MAX_AHEAD: Duration = Duration::from_secs(24 * 3600);
+const MAX_AHEAD: Duration = Duration::from_hours(24);
 /// Maximum number of lines for passes, each of which has up to three. The oldest are evicted first.
 /// Without a limit, changing endpoints would grow the object past `MAX_BYTES`. An evicted origin
 /// just runs the check again.

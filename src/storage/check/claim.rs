@@ -32,7 +32,7 @@ use crate::storage::check::cache;
 pub(super) const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum time between attempts to refresh a cached result. Nobody waits for a refresh, so if
 /// every process exits before it finishes, each attempt wastes hundreds of requests.
-pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(10 * 60);
+pub(super) const REFRESH_INTERVAL: Duration = Duration::from_mins(10);
 
 const OBJECT_NAME: &str = "checking";
 /// The interval between heartbeats. Some stores accept only one write per second to an object.

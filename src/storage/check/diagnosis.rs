@@ -266,7 +266,7 @@ impl Subject<Error> for CheckedStore<'_> {
         });
 
         let FetchedObject { meta, attributes, body, response, .. } = object;
-        let server = response.map(|response| response.server).unwrap_or_default();
+        let server = response.map_or_default(|response| response.server);
         Ok(Object { meta, attributes, body: body.unwrap_or_default(), server })
     }
 

@@ -11,7 +11,7 @@ use leaselock_io::transport::{SCRATCH, Transport};
 use object_store::ObjectMeta;
 
 /// Younger objects are kept, since a check may still be running and would fail without them.
-pub(super) const MIN_AGE: Duration = Duration::from_secs(3600);
+pub(super) const MIN_AGE: Duration = Duration::from_hours(1);
 /// Maximum number of objects that one call examines. The rest are left for the next call.
 const MAX_OBJECTS: usize = 10_000;
 const CONCURRENT_DELETIONS: usize = 16;

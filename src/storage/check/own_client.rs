@@ -34,7 +34,7 @@ use crate::storage::check::proof::Proof;
 
 /// Maximum difference between the timestamp in a pass (by the writer's clock) and its
 /// `Last-Modified` (by the store's). A copy made within this window goes undetected.
-const MAX_SKEW: Duration = Duration::from_secs(5 * 60);
+const MAX_SKEW: Duration = Duration::from_mins(5);
 /// A larger object can't be ours, so its body isn't downloaded.
 const MAX_BYTES: usize = 1024;
 /// Maximum number of reads while withdrawing a pass. Every write is confirmed by another read.
@@ -107,7 +107,7 @@ impl SavedRaces {
         proof: Option<&Proof>,
         dialect: Dialect,
     ) {
-        let text = proof.map(Proof::to_string).unwrap_or_default();
+        let text = proof.map_or_default(Proof::to_string);
         for attempts_left in (0..WITHDRAWAL_ATTEMPTS).rev() {
             let Ok(old) = self.read(transport).await else { continue };
             let is_withdrawn = match old.content {

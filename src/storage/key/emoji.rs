@@ -32,7 +32,7 @@ pub(super) fn is_inside_emoji(text: &str, index: usize) -> bool {
         Some(EMOJI_SELECTOR) if before.ends_with(is_keycap_base) => after.next() == Some(KEYCAP),
         Some(EMOJI_SELECTOR | TEXT_SELECTOR) => before.ends_with(is_pictograph),
         Some(JOINER) => {
-            let before = before.strip_suffix(EMOJI_SELECTOR).unwrap_or(before);
+            let before = before.trim_suffix(EMOJI_SELECTOR);
             before.ends_with(is_pictograph) && after.next().is_some_and(is_pictograph)
         }
         _ => before.rsplit_once(BLACK_FLAG).is_some_and(|(_, earlier_tags)| {

@@ -248,8 +248,7 @@ impl RecordStore {
             Err(error) => {
                 // The store really does hold these bytes. Report their version and any fields that
                 // still parse, so that an operator's break can replace them.
-                let salvaged =
-                    object.body.as_deref().map(SalvagedFields::from_bytes).unwrap_or_default();
+                let salvaged = object.body.as_deref().map_or_default(SalvagedFields::from_bytes);
                 Ok(Read { corruption: Some(Box::new((error, salvaged))), ..read })
             }
         }

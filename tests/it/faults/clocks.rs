@@ -133,7 +133,7 @@ async fn lease_that_begins_too_late_is_reported_as_unavailable() {
     let store = on(&objects).clock(Arc::new(clock)).open().await.expect("opens");
     let failing = objects.clone();
     objects.on_put(move |_, _, _| {
-        *slept.lock().expect("no panic") = Duration::from_secs(3600);
+        *slept.lock().expect("no panic") = Duration::from_hours(1);
         // Fail later writes, so that the next read happens before this write is cleaned up.
         failing.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     });
@@ -166,7 +166,7 @@ async fn waiter_whose_wall_clock_is_ahead_rarely_probes_the_store_clock() {
     ahead.move_wall(3_600_000_000);
     let holder = clock.process(objects.as_store()).open().await.expect("opens");
     let waiter = ahead.process(objects.as_store()).open().await.expect("opens");
-    let _held = holder.lock("x").ttl(Duration::from_secs(600)).acquire().await.expect("acquires");
+    let _held = holder.lock("x").ttl(Duration::from_mins(10)).acquire().await.expect("acquires");
     objects.reset();
     let lock = waiter.lock("x");
     let waited = tokio::spawn(async move { lock.acquire_timeout(Duration::from_secs(50)).await });

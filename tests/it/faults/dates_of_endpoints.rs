@@ -27,8 +27,8 @@ use object_store::{
 
 use crate::crowd::under_ticket;
 
-const HOUR: Duration = Duration::from_secs(3600);
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const HOUR: Duration = Duration::from_hours(1);
+const DAY: Duration = Duration::from_hours(24);
 
 fn tomorrow() -> Arc<dyn Clock> {
     Arc::new(HookedClock::skewed(&SystemClock, DAY.as_secs() as i64))

@@ -22,7 +22,7 @@ use crate::process::{Process, release};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 const ROUND_TRIP: Duration = Duration::from_millis(60);
 /// More processes than can hold their own leases in one record.
 const CROWD: usize = 8;

@@ -1,5 +1,6 @@
 //! Tests that a lease lasts until its deadline and no longer, whatever happens to its requests.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use leaselock::{ErrorKind, LeasePhase, LossReason};
@@ -45,7 +46,7 @@ async fn lease_is_lost_at_its_deadline_while_a_renewal_hangs() {
     world.clock.pass(SECOND).await;
     assert!(!guard.is_held());
     let lost = lost.await.expect("no panic");
-    assert!(matches!(lost, LossReason::Unreachable { .. }), "{lost}");
+    assert_matches!(lost, LossReason::Unreachable { .. }, "{lost}");
     // Late responses don't revive the lease.
     world.bucket.release_puts();
     world.bucket.fail_gets(false);
@@ -87,7 +88,7 @@ async fn outage_ends_the_lease_at_its_deadline_with_its_reason() {
     world.bucket.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     world.clock.pass(Duration::from_secs(28)).await;
     let lost = guard.lost().await;
-    assert!(matches!(lost, LossReason::Unreachable { .. }), "{lost}");
+    assert_matches!(lost, LossReason::Unreachable { .. }, "{lost}");
 }
 
 /// Hazard H17.

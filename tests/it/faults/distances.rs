@@ -4,6 +4,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tokio's clock is paused")]
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
@@ -200,7 +201,7 @@ async fn distant_operator_can_change_a_busy_record() {
         PERMIT(&store).break_lease(Break::expecting(guard.token())).await.expect("breaks");
 
         assert!(!world.tickets().iter().any(|ticket| ticket.has_priority()));
-        assert!(matches!(guard.lost().await, LossReason::Broken { .. }));
+        assert_matches!(guard.lost().await, LossReason::Broken { .. });
     }
 }
 

@@ -127,7 +127,7 @@ async fn slow_link_holds_locks_with_a_long_ttl() {
         world.bucket.answer_after(&world.clock, needs);
         let store = world.builder().check_preconditions(true);
         let store = store.open().await.expect("opens");
-        let ttl = Duration::from_secs(600);
+        let ttl = Duration::from_mins(10);
         let acquiring = store.lock("x").ttl(ttl).acquire().await;
         let guard = acquiring.unwrap_or_else(|error| panic!("{needs:?}: {error:?}"));
         world.clock.pass(ttl).await;
@@ -168,10 +168,10 @@ async fn unanswered_writes_do_not_extend_the_limit_of_an_inspection() {
     let world = World::new();
     let store = world.process().await;
     world.bucket.hold_puts();
-    let lock = store.lock("x").ttl(Duration::from_secs(600));
+    let lock = store.lock("x").ttl(Duration::from_mins(10));
     let error = lock.try_acquire().await.expect_err("nothing is written");
     assert_ne!(error.kind(), leaselock::ErrorKind::Busy);
-    world.bucket.answer_after(&world.clock, Duration::from_secs(3600));
+    world.bucket.answer_after(&world.clock, Duration::from_hours(1));
     let asked = world.clock.now().boot;
     store.lock("x").inspect().await.expect_err("nothing is read");
     let patience = world.clock.now().boot.since(asked);
@@ -183,8 +183,8 @@ async fn acquire_timeout_holds_while_the_store_hangs() {
     for limit in [3, 60].map(Duration::from_secs) {
         let world = World::new();
         let store = world.process().await;
-        world.bucket.answer_after(&world.clock, Duration::from_secs(3600));
-        let lock = store.lock("x").ttl(Duration::from_secs(600));
+        world.bucket.answer_after(&world.clock, Duration::from_hours(1));
+        let lock = store.lock("x").ttl(Duration::from_mins(10));
         let asked = world.clock.now().boot;
         let error = lock.acquire_timeout(limit).await.expect_err("gets no answer");
         assert_ne!(error.kind(), leaselock::ErrorKind::Busy);

@@ -21,7 +21,7 @@ use crate::crowd::{MAX_OWN_LEASES, under_ticket};
 
 const MS: Duration = Duration::from_millis(1);
 const STALL: Duration = Duration::from_secs(3);
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// Connects to the bucket. Clock probes are free here, because a cloud store sends its time with
 /// every response.

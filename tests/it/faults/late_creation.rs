@@ -15,10 +15,10 @@ use leaselock_test_support::world::World;
 use object_store::ObjectStoreExt;
 
 const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 /// Long enough that the slow process still trusts its entry, and doesn't renew it before returning
 /// the guard.
-const LONG_TTL: Duration = Duration::from_secs(24 * 3600);
+const LONG_TTL: Duration = Duration::from_hours(24);
 
 /// The host of the slow process.
 struct SlowHost {

@@ -1,5 +1,6 @@
 //! Tests renewals after the deadline, which are meant for a supervisor that has stopped the work.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use leaselock::clock::Clock;
@@ -65,7 +66,7 @@ async fn lease_is_lost_if_another_holder_came_and_went() {
         other.release().await.expect("releases");
         clock.advance(3 * TTL);
         clock.pass(SECOND).await;
-        assert!(matches!(guard.watch().status().phase, LeasePhase::Lost(_)));
+        assert_matches!(guard.watch().status().phase, LeasePhase::Lost(_));
     }
 }
 

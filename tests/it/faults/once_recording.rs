@@ -1,6 +1,7 @@
 //! Tests that finished work gets recorded, even after its lease has ended, during outages, and with
 //! waiters present.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -57,7 +58,7 @@ fn duplicate(once: &Once) -> JoinHandle<Outcome<u32>> {
 
 #[track_caller]
 fn assert_not_repeated(outcome: &Outcome<u32>) {
-    assert!(matches!(outcome, Outcome::AlreadyDone(1)), "{outcome:?}");
+    assert_matches!(outcome, Outcome::AlreadyDone(1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -224,11 +225,11 @@ async fn unrecorded_success_does_not_undo_a_forget() {
     let once = new_once(&world).await;
     fail_to_record(&world, &once).await;
     let other = new_once(&world).await;
-    assert!(matches!(call(&other).await, Outcome::Ran(2)));
+    assert_matches!(call(&other).await, Outcome::Ran(2));
     other.forget(Forget::force()).await.expect("forgets");
     start_run(&other).await.fail("exit 1").await.expect("ends");
 
-    assert!(matches!(call(&once).await, Outcome::Ran(2)));
+    assert_matches!(call(&once).await, Outcome::Ran(2));
 }
 
 #[tokio::test(start_paused = true)]
@@ -238,7 +239,7 @@ async fn unrecorded_success_ends_with_its_retention() {
     fail_to_record(&world, &once).await;
     world.clock.pass(10 * MINUTE).await;
 
-    assert!(matches!(call(&once).await, Outcome::Ran(2)));
+    assert_matches!(call(&once).await, Outcome::Ran(2));
 }
 
 #[tokio::test(start_paused = true)]
@@ -282,5 +283,5 @@ async fn run_that_fails_after_a_shutdown_frees_its_key() {
 
     run.fail("exit 1").await.expect("ends");
 
-    assert!(matches!(other.try_start().await, Ok(Start::Run(_))));
+    assert_matches!(other.try_start().await, Ok(Start::Run(_)));
 }

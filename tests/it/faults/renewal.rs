@@ -1,5 +1,6 @@
 //! Tests a lease's first write, renewals and release, with a manual clock and injected faults.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -180,7 +181,7 @@ async fn denied_renewal_is_not_repeated_for_its_caller() {
     assert_eq!(world.bucket.counts().updates, 1);
     world.clock.advance(TTL);
     let lost = guard.lost().await;
-    assert!(matches!(lost, LossReason::Denied { .. }), "{lost}");
+    assert_matches!(lost, LossReason::Denied { .. }, "{lost}");
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use leaselock_test_support::world::World;
 use crate::real_time::{LONG, open};
 
 /// Many times the default TTL.
-const AGES: Duration = Duration::from_secs(300);
+const AGES: Duration = Duration::from_mins(5);
 
 async fn is_held(lock: &Lock) -> bool {
     lock.inspect().await.expect("reads").state == LockState::Held

@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ async fn watch_of_a_lock_reports_the_loss_of_its_ticket() {
     let mut watch = guard.watch();
     clock.advance(guard.remaining());
     let phase = watch.changed().await.phase;
-    assert!(matches!(phase, leaselock::LeasePhase::Lost(_)), "{phase:?}");
+    assert_matches!(phase, leaselock::LeasePhase::Lost(_));
 }
 
 /// Once a ticket is deleted, contenders may take the lock immediately, so its guards must not wait

@@ -17,7 +17,7 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 
 const SECOND: Duration = Duration::from_secs(1);
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 /// Backoff is jittered, so a call may get through by luck, but not this many times in a row.
 const ROUNDS: usize = 20;
 

@@ -10,6 +10,7 @@
 
 mod b2df7ab7;
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -31,8 +32,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const HOUR: Duration = Duration::from_hours(1);
+const DAY: Duration = Duration::from_hours(24);
 
 static OLD: LazyLock<OldStore> =
     LazyLock::new(|| serde_json::from_str(include_str!("format_1.json")).expect("is a store"));
@@ -266,7 +267,7 @@ async fn job_has_no_cursor_until_a_success_sets_one() {
             assert_eq!(guard.cursor(), expected);
             guard.set_cursor("100")
         });
-        assert!(matches!(ran.await, Ok(Outcome::Ran(()))));
+        assert_matches!(ran.await, Ok(Outcome::Ran(())));
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests how `Once` counts failed attempts and enforces each caller's limits on them.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -77,8 +78,8 @@ async fn failures_crashes_and_breaks_count_and_each_run_learns_of_the_last() {
 
     let outcome =
         once.clone().max_attempts(5).run(async |guard| Ok::<_, Error>(guard.attempt())).await;
-    assert!(matches!(outcome, Ok(Outcome::Ran(5))), "{outcome:?}");
-    assert!(matches!(once.start().await, Ok(Start::Done(_))));
+    assert_matches!(outcome, Ok(Outcome::Ran(5)));
+    assert_matches!(once.start().await, Ok(Start::Done(_)));
     assert_eq!(once.inspect().await.expect("reads").attempts, 0);
 }
 
@@ -102,7 +103,7 @@ async fn limits_cost_no_request_and_a_refusal_costs_one_read() {
     world.clock.advance(MINUTE);
     start_run(&limited().await.max_attempts(2)).await.finish(&1).await.expect("records");
     assert_eq!(requests(), (1, 2), "a second attempt");
-    assert!(matches!(limited().await.start().await, Ok(Start::Done(_))));
+    assert_matches!(limited().await.start().await, Ok(Start::Done(_)));
     assert_eq!(requests(), (1, 0), "a key that is done");
 }
 
@@ -157,7 +158,7 @@ async fn unrecorded_success_is_recorded_although_its_key_was_given_up() {
 
     let again = world.clock.passing(once.run(async |_| Ok::<_, Error>(2))).await;
 
-    assert!(matches!(again, Ok(Outcome::AlreadyDone(1))), "{again:?}");
+    assert_matches!(again, Ok(Outcome::AlreadyDone(1)));
 }
 
 #[tokio::test]
@@ -240,7 +241,7 @@ async fn wrong_clock_of_the_failed_run_changes_the_pause_by_seconds() {
         assert_eq!(error.kind(), ErrorKind::Busy, "{offset}");
         world.clock.advance(15 * SECOND);
         let started = new_once(&world).await.retry_after(MINUTE).try_start().await;
-        assert!(matches!(started, Ok(Start::Run(_))), "{offset}: {started:?}");
+        assert_matches!(started, Ok(Start::Run(_)), "{offset}: {started:?}");
     }
 }
 

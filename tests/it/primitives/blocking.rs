@@ -1,5 +1,6 @@
 //! Tests the library from synchronous code. None of these tests has an async runtime.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -86,7 +87,7 @@ fn once_accepts_blocking_work() {
         Ok::<_, Error>(block_on(guard.release()).expect("releases") == ReleaseOutcome::Released)
     };
     let ran = block_on(store.once("x").run(work)).expect("runs");
-    assert!(matches!(ran, Outcome::Ran(true)), "{ran:?}");
+    assert_matches!(ran, Outcome::Ran(true));
 }
 
 /// Dropping a guard immediately is a mistake, so the compiler must warn about it. If it doesn't,

@@ -1,6 +1,7 @@
 //! Tests that a broken lock stays busy until its holder has stopped or its lease has expired.
 
 use std::any::Any;
+use std::assert_matches;
 use std::time::Duration;
 
 use leaselock::clock::Clock as _;
@@ -233,7 +234,7 @@ async fn broken_run_keeps_its_key_until_it_ends() {
         world.clock.pass(noticed_after).await;
         assert!(once.inspect().await.expect("reads").holders[0].broken);
         assert!(once.try_start().await.is_busy());
-        assert!(matches!(loss_of(run.fail("stopped").await), LossReason::Broken { .. }));
+        assert_matches!(loss_of(run.fail("stopped").await), LossReason::Broken { .. });
         let info = once.inspect().await.expect("reads");
         assert!(info.holders.is_empty() && info.done.is_none(), "{info:?}");
         assert_eq!(info.history[0].ended.as_str(), "broken");
@@ -309,7 +310,7 @@ async fn retried_break_spares_the_successor_of_the_holder_that_it_meant() {
     // Another operator breaks the lease first, and the holder releases it.
     break_first(&world).await;
     let token = meant.token();
-    assert!(matches!(loss_of(meant.release().await), LossReason::Broken { .. }));
+    assert_matches!(loss_of(meant.release().await), LossReason::Broken { .. });
     let successor = lock.acquire().await.expect("is free");
 
     line.release_puts();
@@ -333,7 +334,7 @@ async fn retried_break_keeps_the_result_of_the_next_run() {
 
     // Another operator breaks the lease first. The run stops, and the next run does the work.
     force(world.process().await).await.expect("breaks");
-    assert!(matches!(loss_of(meant.fail("stopped").await), LossReason::Broken { .. }));
+    assert_matches!(loss_of(meant.fail("stopped").await), LossReason::Broken { .. });
     start().await.finish(&2).await.expect("is recorded");
 
     line.release_puts();

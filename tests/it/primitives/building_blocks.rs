@@ -1,5 +1,6 @@
 //! Tests the APIs for users who build their own tools on top of the locks.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, TryStreamExt};
@@ -83,7 +84,7 @@ async fn run_records_how_its_work_has_ended() {
     let first = start(&store, "x").await.with(async |_| failed::<u32>("no")).await;
     assert_eq!(failure_of(first), "no");
     let ran = start(&store, "x").await.with(async |guard| Ok::<_, Error>(guard.attempt())).await;
-    assert!(matches!(ran, Ok(Outcome::Ran(2))));
+    assert_matches!(ran, Ok(Outcome::Ran(2)));
 
     assert_eq!(store.once("x").inspect().await.expect("reads").state, LockState::Done);
 }

@@ -147,7 +147,7 @@ async fn holder_and_waiter(
 ) -> (LockGuard, JoinHandle<LockGuard>) {
     let lock =
         async || clock.process(Arc::clone(raw) as _).open().await.expect("opens").lock("x").fair();
-    let (first, second) = (lock().await.ttl(Duration::from_secs(600)), lock().await);
+    let (first, second) = (lock().await.ttl(Duration::from_mins(10)), lock().await);
     let held = first.acquire().await.expect("acquires");
     let waiting = tokio::spawn(async move { second.acquire().await.expect("acquires") });
     clock.pass(Duration::from_millis(100)).await;
@@ -382,7 +382,7 @@ async fn call_that_only_loses_races_keeps_trying() {
 #[tokio::test(start_paused = true)]
 async fn try_that_loses_races_for_five_seconds_is_unavailable() {
     for call in CALLS {
-        let (error, took) = lose_races(call, Duration::ZERO, Duration::from_secs(3600)).await;
+        let (error, took) = lose_races(call, Duration::ZERO, Duration::from_hours(1)).await;
         assert_eq!((error, took.as_secs()), (Some(ErrorKind::Unavailable), 5));
     }
 }
@@ -391,7 +391,7 @@ async fn try_that_loses_races_for_five_seconds_is_unavailable() {
 async fn call_that_loses_races_until_its_timeout_is_unavailable() {
     for (index, call) in CALLS.into_iter().enumerate() {
         for limit in [1, 200, 500, 2000, 8000].map(Duration::from_millis) {
-            let (error, took) = lose_races(call, limit, Duration::from_secs(3600)).await;
+            let (error, took) = lose_races(call, limit, Duration::from_hours(1)).await;
             assert_eq!(error, Some(ErrorKind::Unavailable), "call {index}, {limit:?}");
             // A write in flight and its read-back finish, and the call leaves the queue.
             assert!((limit..=limit + ROUND_TRIP * 7).contains(&took), "call {index}: {took:?}");

@@ -1,5 +1,6 @@
 //! Tests many processes waiting in one lock's queue, in simulated time.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -465,7 +466,7 @@ async fn next_waiter_follows_a_broken_holder_from_the_queue_only_after_it_has_st
     let lock = operator.store.lock("x");
     world.clock.within(SECOND, lock.break_lease(Break::force())).await.expect("breaks");
     let reason = world.clock.within(TTL / 2, guard.lost()).await;
-    assert!(matches!(reason, LossReason::Broken { .. }), "{reason:?}");
+    assert_matches!(reason, LossReason::Broken { .. });
     world.clock.pass(5 * SECOND).await;
     assert!(!waiting.is_finished(), "the broken holder may still be working");
 

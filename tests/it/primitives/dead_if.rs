@@ -1,6 +1,7 @@
 //! Tests `dead_if`, the callback through which a waiter asks whether the holder is dead.
 
 use std::any::Any;
+use std::assert_matches;
 use std::future::{Ready, pending, ready};
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -17,7 +18,7 @@ use leaselock_test_support::world::World;
 use crate::crowd::under_one_ticket;
 
 const SECOND: Duration = Duration::from_secs(1);
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 
 /// A callback that reports a holder as dead if its label starts with `dead`.
 fn by_label(holder: HolderInfo) -> Ready<bool> {
@@ -173,7 +174,7 @@ async fn wrong_answer_ends_one_guard_of_a_ticket() {
     assert_eq!(inspect(&world).await.holders.len(), 1);
     world.clock.pass(SECOND * 12).await;
     assert!(!wronged.is_held() && other.is_held());
-    assert!(matches!(wronged.lost().await, LossReason::Broken { .. }));
+    assert_matches!(wronged.lost().await, LossReason::Broken { .. });
 }
 
 /// Hazard H54.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::mem::DropGuard;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -385,8 +386,9 @@ async fn leader_that_cannot_renew_is_unhealthy_until_its_guard_is_dropped() {
     set_store_available(&world, false);
     world.clock.pass(SECOND * 30).await;
     let lost = probe.health();
-    assert!(
-        matches!(lost, CandidateHealth::Lost { reason: LossReason::Unreachable { .. }, .. }),
+    assert_matches!(
+        lost,
+        CandidateHealth::Lost { reason: LossReason::Unreachable { .. }, .. },
         "{lost}"
     );
     assert!(!probe.health().is_healthy() && !leading.is_leader());

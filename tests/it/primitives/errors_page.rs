@@ -1,5 +1,6 @@
 //! Tests the `PayError` example in the documentation of `Once::try_run`.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use leaselock::once::{Once, Outcome};
@@ -54,11 +55,11 @@ async fn busy_key_differs_from_a_busy_lock_within_the_work() {
         receipt().await
     };
     let result = pay(&payment(&store), charge).await;
-    assert!(matches!(result, Err(PayError::Failed(_))), "{result:?}");
+    assert_matches!(result, Err(PayError::Failed(_)));
 
     let _running = payment(&other).start().await.expect("is free");
     let result = pay(&payment(&store), receipt).await;
-    assert!(matches!(result, Err(PayError::NotRun(_))), "{result:?}");
+    assert_matches!(result, Err(PayError::NotRun(_)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -67,19 +68,19 @@ async fn unrecorded_success_differs_from_an_unconfirmed_write_within_the_work() 
     let (store, connection) = world.process_with_connection().await;
     let unconfirmed = leaselock::Error::new(ErrorKind::Unconfirmed, "a write to the ledger");
     let result = pay(&payment(&store), async || Err(unconfirmed.into())).await;
-    assert!(matches!(result, Err(PayError::Failed(_))), "{result:?}");
+    assert_matches!(result, Err(PayError::Failed(_)));
 
     let charge = async || {
         connection.set_line(Line::Down);
         receipt().await
     };
-    let result = world.clock.within(Duration::from_secs(600), pay(&payment(&store), charge)).await;
-    assert!(matches!(result, Err(PayError::DoneButNotRecorded(_))), "{result:?}");
+    let result = world.clock.within(Duration::from_mins(10), pay(&payment(&store), charge)).await;
+    assert_matches!(result, Err(PayError::DoneButNotRecorded(_)));
 
     connection.set_line(Line::Up);
     let (payment, twice) = (payment(&store), async |_: &_| panic!("it is paid twice"));
     let again: leaselock::Result<Outcome<String>> =
-        world.clock.within(Duration::from_secs(600), payment.run(twice)).await;
+        world.clock.within(Duration::from_mins(10), payment.run(twice)).await;
     assert_eq!(again.expect("is recorded now"), Outcome::AlreadyDone("receipt".to_owned()));
 }
 
@@ -89,7 +90,7 @@ async fn payment_whose_receipt_has_another_type_is_done() {
     payment(&store).run(async |_| Ok::<_, leaselock::Error>(7)).await.expect("pays");
 
     let result = pay(&payment(&store), async || panic!("it is paid twice")).await;
-    assert!(matches!(result, Err(PayError::DoneButNotRecorded(_))), "{result:?}");
+    assert_matches!(result, Err(PayError::DoneButNotRecorded(_)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -100,6 +101,6 @@ async fn payment_that_loses_its_lease_may_have_been_made() {
         connection.set_line(Line::Down);
         std::future::pending().await
     };
-    let result = world.clock.within(Duration::from_secs(600), pay(&payment(&store), charge)).await;
-    assert!(matches!(result, Err(PayError::Unknown(_))), "{result:?}");
+    let result = world.clock.within(Duration::from_mins(10), pay(&payment(&store), charge)).await;
+    assert_matches!(result, Err(PayError::Unknown(_)));
 }

@@ -1,5 +1,6 @@
 //! Tests hand-off within a process, between waiters that share a `Store`.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -125,7 +126,7 @@ async fn break_accepts_the_token_of_a_guard_that_got_its_lease_by_a_handoff() {
 
     let outcome = operator.break_lease(Break::expecting(guard.token())).await.expect("breaks");
     assert!(outcome.pending.is_some(), "the lock stays busy until the guard has ended");
-    assert!(matches!(world.clock.passing(guard.lost()).await, LossReason::Broken { .. }));
+    assert_matches!(world.clock.passing(guard.lost()).await, LossReason::Broken { .. });
 }
 
 /// The operator knows that the token's holder has stopped, but the lease may have been handed off
@@ -270,7 +271,7 @@ async fn next_waiter_acquires_again_after_a_lost_lease() {
     lock(&store).break_lease(Break::force()).await.expect("breaks");
     // The holder never releases its lost lease, but the next waiter still acquires the lock.
     let lost = world.clock.passing(second.lost()).await;
-    assert!(matches!(lost, LossReason::Broken { .. }), "{lost:?}");
+    assert_matches!(lost, LossReason::Broken { .. });
     let third = world.clock.passing(third).await.expect("no panic");
     assert!(third.is_held() && third.token() > second.token());
     assert!(!second.is_held());
@@ -298,7 +299,7 @@ async fn lease_that_cannot_be_renewed_is_lost_after_a_handoff() {
     world.clock.pass(SECOND).await;
     assert!(!second.is_held());
     let lost = second.lost().now_or_never();
-    assert!(matches!(lost, Some(LossReason::Unreachable { .. })), "{lost:?}");
+    assert_matches!(lost, Some(LossReason::Unreachable { .. }));
 }
 
 #[tokio::test]
@@ -476,7 +477,7 @@ async fn handoff_waits_for_the_holders_last_write() {
 async fn waiter_behind_a_hanging_release_gets_an_error() {
     let world = new_world();
     let store = world.process().await;
-    let lock = store.lock("x").ttl(Duration::from_secs(3600));
+    let lock = store.lock("x").ttl(Duration::from_hours(1));
     let first = lock.acquire().await.expect("acquires");
     let next = tokio::spawn(async move { lock.acquire().await.map(drop) });
     run_ready_tasks().await;
@@ -532,7 +533,7 @@ async fn loss_is_reported_to_a_later_listener() {
     let is_break = |reason: &LossReason| matches!(reason, LossReason::Broken { .. });
     assert!(lost.now_or_never().is_some_and(|reason| is_break(&reason)));
     let status = watch.changed().now_or_never().expect("has changed");
-    assert!(matches!(status.phase, LeasePhase::Lost(reason) if is_break(&reason)));
+    assert_matches!(status.phase, LeasePhase::Lost(reason) if is_break(&reason));
 }
 
 /// Opens a store whose tasks run on a dedicated runtime. Dropping the `OwnRuntime` shuts that
@@ -668,7 +669,7 @@ async fn guard_from_the_queue_reports_its_loss_without_other_waiters() {
     assert!(lost.is_finished(), "without a call on the guard");
     assert!(!guard.is_held());
     let lost = lost.await.expect("no panic");
-    assert!(matches!(lost, LossReason::Denied { .. }), "{lost}");
+    assert_matches!(lost, LossReason::Denied { .. }, "{lost}");
 }
 
 /// A new record's tokens start from the store's time (hazard H9).

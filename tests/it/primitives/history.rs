@@ -16,7 +16,7 @@ use object_store::ObjectStoreExt;
 
 use crate::work::{failed, failure_of};
 
-const HOUR: Duration = Duration::from_secs(60 * 60);
+const HOUR: Duration = Duration::from_hours(1);
 
 async fn world() -> (ManualClock, Bucket, Store) {
     let (clock, bucket) = (ManualClock::new(), Bucket::in_memory());

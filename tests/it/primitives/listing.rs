@@ -17,7 +17,7 @@ use leaselock_test_support::{on_every_http_store, on_every_store};
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 
-const HOUR: Duration = Duration::from_secs(60 * 60);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// Collects the listing's names, sorted.
 async fn names(listing: Listing) -> Vec<String> {

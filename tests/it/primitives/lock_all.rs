@@ -3,6 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -451,7 +452,7 @@ async fn locks_are_renewed_and_expire_together() {
     world.clock.pass(SECOND).await;
     assert!(!guard.is_held());
     let phase = watch.status().phase;
-    assert!(matches!(phase, LeasePhase::Lost(LossReason::Unreachable { .. })), "{phase:?}");
+    assert_matches!(phase, LeasePhase::Lost(LossReason::Unreachable { .. }));
 }
 
 #[tokio::test]
@@ -463,7 +464,7 @@ async fn other_locks_of_a_lost_guard_stay_until_it_is_dropped() {
     store.lock("a").break_lease(Break::force()).await.expect("breaks");
     world.clock.pass(12 * SECOND).await;
     assert!(!guard.is_held());
-    assert!(matches!(watch.changed().await.phase, LeasePhase::Lost(_)));
+    assert_matches!(watch.changed().await.phase, LeasePhase::Lost(_));
     world.clock.pass(30 * SECOND).await;
     assert!(watch.changed().now_or_never().is_none(), "the end is the last change");
     assert_eq!(state(&store, "b").await, LockState::Held);

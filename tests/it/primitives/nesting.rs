@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::future::{FutureExt, LocalBoxFuture};
@@ -58,7 +59,7 @@ async fn every_kind_of_work_is_refused_the_name_that_it_holds() {
     all.release().await.expect("releases");
 
     let work = async |_: &_| store.lock("between").with(async |_| inner().await).await;
-    assert!(matches!(store.once(NAME).run(work).await, Ok(Outcome::Ran(()))));
+    assert_matches!(store.once(NAME).run(work).await, Ok(Outcome::Ran(())));
 }
 
 #[test]

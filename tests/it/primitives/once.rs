@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -88,18 +89,12 @@ async fn first_caller_runs_the_work_and_later_callers_get_its_result(test_store:
         })
         .await
         .expect("runs");
-    assert!(matches!(&outcome, Outcome::Ran(result) if *result == receipt(1)), "{outcome:?}");
+    assert_matches!(&outcome, Outcome::Ran(result) if *result == receipt(1));
     for other in [first.clone(), once(&test_store, "payments/42").await] {
         let again = run_work(&other, 2).await;
-        assert!(
-            matches!(&again, Outcome::AlreadyDone(result) if *result == receipt(1)),
-            "{again:?}"
-        );
+        assert_matches!(&again, Outcome::AlreadyDone(result) if *result == receipt(1));
         let again = other.try_run(async |_| Ok::<_, Error>(receipt(3))).await.expect("reads");
-        assert!(
-            matches!(&again, Outcome::AlreadyDone(result) if *result == receipt(1)),
-            "{again:?}"
-        );
+        assert_matches!(&again, Outcome::AlreadyDone(result) if *result == receipt(1));
     }
     let info = first.inspect().await.expect("reads");
     assert_eq!((info.state, info.holders.len()), (LockState::Done, 0));
@@ -155,10 +150,7 @@ async fn waiter_gets_the_result_of_the_running_work(test_store: TestStore) {
     tokio::time::sleep(Duration::from_millis(200)).await;
     run.finish(&receipt(1)).await.expect("records");
     let outcome = tokio::time::timeout(LONG, waiting).await.expect("ends").expect("no panic");
-    assert!(
-        matches!(&outcome, Outcome::AlreadyDone(result) if *result == receipt(1)),
-        "{outcome:?}"
-    );
+    assert_matches!(&outcome, Outcome::AlreadyDone(result) if *result == receipt(1));
 }
 
 async fn failed_work_can_run_again_at_once(test_store: TestStore) {
@@ -176,7 +168,7 @@ async fn failed_work_can_run_again_at_once(test_store: TestStore) {
     }
     let again = once(&test_store, "x").await;
     let outcome = again.try_run(async |_| Ok::<_, Error>(receipt(3))).await.expect("runs");
-    assert!(matches!(outcome, Outcome::Ran(_)), "{outcome:?}");
+    assert_matches!(outcome, Outcome::Ran(_));
 }
 
 async fn work_that_panics_or_is_dropped_can_run_again(test_store: TestStore) {
@@ -202,7 +194,7 @@ async fn work_that_panics_or_is_dropped_can_run_again(test_store: TestStore) {
     for (key, ended) in [("panics", "failed"), ("dropped", "interrupted")] {
         let other = once(&test_store, key).await;
         let outcome = other.try_run(async |_| Ok::<_, Error>(receipt(1))).await.expect("runs");
-        assert!(matches!(outcome, Outcome::Ran(_)), "{key}: {outcome:?}");
+        assert_matches!(outcome, Outcome::Ran(_), "{key}: {outcome:?}");
         let info = other.inspect().await.expect("reads");
         assert_eq!(info.history[0].ended.as_str(), ended, "{key}");
     }
@@ -219,7 +211,7 @@ async fn expired_run_is_taken_over_and_cannot_record_its_result(test_store: Test
     assert_eq!(reason, LossReason::MaxHold);
     let other = once(&test_store, "x").await;
     let outcome = tokio::time::timeout(LONG, run_work(&other, 2)).await.expect("takes over");
-    assert!(matches!(outcome, Outcome::Ran(_)), "{outcome:?}");
+    assert_matches!(outcome, Outcome::Ran(_));
     let error = run.finish(&receipt(1)).await.expect_err("was taken over");
     assert_eq!(error.kind(), ErrorKind::Lost);
     let info = other.inspect().await.expect("reads");
@@ -253,16 +245,16 @@ async fn large_results_and_bytes_are_stored(test_store: TestStore) {
     let large = once(&test_store, "large").await;
     let result = "r".repeat(65_534);
     let outcome = large.run(async |_| Ok::<_, Error>(result.clone())).await.expect("runs");
-    assert!(matches!(outcome, Outcome::Ran(_)));
+    assert_matches!(outcome, Outcome::Ran(_));
     let again = once(&test_store, "large").await;
     let outcome = again.run(async |_| Ok::<_, Error>(String::new())).await.expect("is done");
-    assert!(matches!(outcome, Outcome::AlreadyDone(stored) if stored == result));
+    assert_matches!(outcome, Outcome::AlreadyDone(stored) if stored == result);
     let bytes = Bytes((0..49_000_u32).map(|number| number as u8).collect());
     let once = once(&test_store, "bytes").await;
     let outcome = once.run(async |_| Ok::<_, Error>(bytes.clone())).await.expect("runs");
-    assert!(matches!(outcome, Outcome::Ran(_)));
+    assert_matches!(outcome, Outcome::Ran(_));
     let outcome = once.run(async |_| Ok::<_, Error>(Bytes::default())).await.expect("done");
-    assert!(matches!(outcome, Outcome::AlreadyDone(stored) if stored == bytes));
+    assert_matches!(outcome, Outcome::AlreadyDone(stored) if stored == bytes);
 }
 
 async fn lock_and_key_of_one_name_exclude_each_other(test_store: TestStore) {
@@ -277,7 +269,7 @@ async fn lock_and_key_of_one_name_exclude_each_other(test_store: TestStore) {
     run.finish(&receipt(1)).await.expect("records");
 
     let guard = lock.acquire().await.expect("acquires");
-    assert!(matches!(run_work(&key, 2).await, Outcome::AlreadyDone(first) if first == receipt(1)));
+    assert_matches!(run_work(&key, 2).await, Outcome::AlreadyDone(first) if first == receipt(1));
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     assert_eq!(state(&key).await, LockState::Done);
 }
@@ -303,10 +295,7 @@ async fn expired_result_allows_another_run(test_store: TestStore) {
     assert!(info.token > token);
     assert_eq!(info.done.expect("is done").retention, Some(LONG));
     let outcome = run_work(&first, 3).await;
-    assert!(
-        matches!(&outcome, Outcome::AlreadyDone(result) if *result == receipt(2)),
-        "{outcome:?}"
-    );
+    assert_matches!(&outcome, Outcome::AlreadyDone(result) if *result == receipt(2));
 }
 
 async fn break_stops_only_a_run_and_forget_erases_only_a_result(test_store: TestStore) {
@@ -424,9 +413,9 @@ async fn key_with_another_fingerprint_is_an_error() {
 
     // A failed attempt doesn't bind the key to its fingerprint.
     start_run(&asking("-5 cents")).await.fail("declined").await.expect("ends");
-    assert!(matches!(run_work(&asking("5 cents"), 1).await, Outcome::Ran(_)));
+    assert_matches!(run_work(&asking("5 cents"), 1).await, Outcome::Ran(_));
     for same in [asking("5 cents"), once.clone()] {
-        assert!(matches!(run_work(&same, 2).await, Outcome::AlreadyDone(it) if it == receipt(1)));
+        assert_matches!(run_work(&same, 2).await, Outcome::AlreadyDone(it) if it == receipt(1));
     }
     let other = asking("500 cents").start().await.expect_err("is another request");
     assert_eq!(other.kind(), ErrorKind::FingerprintMismatch);
@@ -445,9 +434,9 @@ async fn value_has_the_fingerprint_of_its_json_in_any_spelling() {
     let paying =
         |amount| once.clone().fingerprint_json(&Payment { city: "Köln", amount }).expect("is JSON");
 
-    assert!(matches!(run_work(&paying(5.0), 1).await, Outcome::Ran(_)));
+    assert_matches!(run_work(&paying(5.0), 1).await, Outcome::Ran(_));
     let from_python = once.clone().fingerprint(r#"{"amount": 5, "city": "K\u00f6ln"}"#);
-    assert!(matches!(run_work(&from_python, 2).await, Outcome::AlreadyDone(_)));
+    assert_matches!(run_work(&from_python, 2).await, Outcome::AlreadyDone(_));
     let other = paying(5.5).start().await.expect_err("is another request");
     assert_eq!(other.kind(), ErrorKind::FingerprintMismatch);
 
@@ -474,10 +463,10 @@ async fn key_from_a_missing_value_is_refused_unless_it_is_trusted() {
         assert_eq!(refused.kind(), ErrorKind::InvalidName);
         assert!(refused.hint().is_some_and(|hint| hint.contains("trust_key")), "{refused}");
         assert_eq!(once.inspect().await.expect("reads").state, LockState::Absent);
-        assert!(matches!(run_work(&once.trust_key(true), 1).await, Outcome::Ran(_)));
+        assert_matches!(run_work(&once.trust_key(true), 1).await, Outcome::Ran(_));
     }
     for key in ["nullable", "pay/annulled", "pay/Nonesuch", "users/Null", "pay/xNaN7"] {
-        assert!(matches!(run_work(&store.once(key), 1).await, Outcome::Ran(_)));
+        assert_matches!(run_work(&store.once(key), 1).await, Outcome::Ran(_));
     }
 }
 
@@ -495,12 +484,12 @@ async fn work_that_calls_its_own_key_is_told_so() {
             let error = store.once("outer").start_timeout(LONG).await.expect_err("is running");
             assert_eq!(error.kind(), ErrorKind::Deadlock);
         }
-        assert!(matches!(run_work(&elsewhere.once("outer"), 1).await, Outcome::Ran(_)));
+        assert_matches!(run_work(&elsewhere.once("outer"), 1).await, Outcome::Ran(_));
         Ok::<_, Error>(())
     };
     let outer = async |_: &_| store.once("inner").run(inner).await.map(drop);
-    assert!(matches!(store.once("outer").run(outer).await, Ok(Outcome::Ran(()))));
-    assert!(matches!(store.once("outer").start().await, Ok(Start::Done(_))));
+    assert_matches!(store.once("outer").run(outer).await, Ok(Outcome::Ran(())));
+    assert_matches!(store.once("outer").start().await, Ok(Start::Done(_)));
 }
 
 /// Some servers select the tenant by access key, and give each tenant its own buckets. This
@@ -529,7 +518,7 @@ async fn work_may_call_its_key_on_a_store_with_other_credentials() {
         assert_eq!(other.kind(), ErrorKind::Busy);
         Ok::<_, Error>(())
     };
-    assert!(matches!(store.once("k").run(work).await, Ok(Outcome::Ran(()))));
+    assert_matches!(store.once("k").run(work).await, Ok(Outcome::Ran(())));
 }
 
 // ------------------------------------------------------------------------------ with manual clocks
@@ -586,7 +575,7 @@ async fn run_that_was_told_to_stop_still_records_its_success() {
         world.clock.passing(run.finish(&result)).await.expect("records");
 
         let again = world.clock.passing(operator.run(work)).await;
-        assert!(matches!(again, Ok(Outcome::AlreadyDone(7))), "{again:?}");
+        assert_matches!(again, Ok(Outcome::AlreadyDone(7)));
         let line = operator.inspect().await.expect("reads").history.remove(0);
         assert_eq!((line.ended.as_str(), line.reason.as_deref()), ("finished", Some("hangs")));
     }
@@ -614,7 +603,7 @@ async fn work_that_outlives_its_lease_is_done_if_no_other_run_came_first() {
         };
 
         let outcome = world.clock.passing(once.run(work)).await;
-        assert!(matches!(outcome, Ok(Outcome::Ran(7))), "{outcome:?}");
+        assert_matches!(outcome, Ok(Outcome::Ran(7)));
         let done = other.inspect().await.expect("reads").done.expect("is done");
         assert!(stored(&done) == "7" && done.fingerprint.is_some(), "{done:?}");
     }
@@ -774,7 +763,7 @@ async fn clock_of_a_process_does_not_expire_a_result() {
     world.clock.advance(LONG * 60 * 24);
     for process in [store, world.process().await] {
         let start = process.once("x").try_start().await.expect("reads");
-        assert!(matches!(start, Start::Done(_)), "{start:?}");
+        assert_matches!(start, Start::Done(_));
     }
 }
 
@@ -823,7 +812,7 @@ async fn ambiguous_write_of_a_result_is_reported_as_unconfirmed() {
     assert_eq!(error.kind(), ErrorKind::Unconfirmed, "{error:?}");
     world.bucket.fail_gets(false);
     let start = once.try_start().await.expect("reads");
-    assert!(matches!(&start, Start::Done(done) if stored(done) == "1"), "{start:?}");
+    assert_matches!(&start, Start::Done(done) if stored(done) == "1");
 }
 
 #[tokio::test]
@@ -844,7 +833,7 @@ async fn result_that_arrives_after_another_run_is_refused() {
     world.bucket.release_puts();
     let other = world.process().await.once("x");
     let outcome = world.clock.passing(other.run(async |_| Ok::<_, Error>(2))).await;
-    assert!(matches!(outcome, Ok(Outcome::Ran(2))), "{outcome:?}");
+    assert_matches!(outcome, Ok(Outcome::Ran(2)));
     // Only now does the first write reach the store.
     let results = world.bucket.apply_abandoned().await;
     assert!(!results.is_empty() && results.iter().all(Result::is_err), "{results:?}");

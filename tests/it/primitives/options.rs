@@ -1,5 +1,6 @@
 //! Tests that every primitive takes the same options, and either honours or rejects each one.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::TryStreamExt;
@@ -346,7 +347,7 @@ async fn reader_and_permits_run_work_and_can_be_broken() {
             std::future::pending::<Result<(), Error>>().await
         });
         let error = world.clock.passing(broken).await.unwrap_err();
-        assert!(matches!(error.loss_reason(), Some(LossReason::Broken { .. })), "{error}");
+        assert_matches!(error.loss_reason(), Some(LossReason::Broken { .. }), "{error}");
     }
 }
 
@@ -381,7 +382,7 @@ async fn work_that_runs_once_cannot_release_its_own_key() {
         assert_eq!(refusals.map(|it| it.unwrap_err().kind()), [ErrorKind::InvalidOptions; 2]);
         guard.check()
     };
-    assert!(matches!(once.run(work).await, Ok(Outcome::Ran(()))));
+    assert_matches!(once.run(work).await, Ok(Outcome::Ran(())));
 }
 
 #[tokio::test]

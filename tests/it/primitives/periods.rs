@@ -27,8 +27,8 @@ use self::hosts::{
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const HOUR: Duration = Duration::from_hours(1);
+const DAY: Duration = Duration::from_hours(24);
 const YEAR_IN_SECONDS: i64 = 365 * 24 * 3600;
 
 const START: &str = "2026-06-10T01:30:00Z";

@@ -1,6 +1,7 @@
 //! Keys and locks share a namespace. These tests check that a plain lock on a key's name excludes
 //! the key's work, and has no other effect.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use leaselock_test_support::world::World;
 use super::once::start_run;
 
 const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 async fn new_key(world: &World<ManualClock>) -> Once {
     world.process().await.once("job")
@@ -66,7 +67,7 @@ async fn locks_queue_behind_a_run_and_keep_its_result() {
 
     for waiter in waiters {
         let guard = world.clock.passing(waiter).await.expect("no panic").expect("acquires");
-        assert!(matches!(call(&key, 2).await, Outcome::AlreadyDone(1)));
+        assert_matches!(call(&key, 2).await, Outcome::AlreadyDone(1));
         world.clock.passing(guard.release()).await.expect("releases");
     }
     assert_eq!(key.inspect().await.expect("reads").state, LockState::Done);
@@ -85,7 +86,7 @@ async fn result_does_not_wait_behind_a_holder_and_a_waiter_of_the_same_process()
     // The clock is stopped, so this would hang if it waited at all.
     let outcome = store.once("job").run(async |_| Ok::<_, Error>(2)).await;
 
-    assert!(matches!(outcome, Ok(Outcome::AlreadyDone(1))), "{outcome:?}");
+    assert_matches!(outcome, Ok(Outcome::AlreadyDone(1)));
     assert!(!waiter.is_finished());
 }
 
@@ -126,7 +127,7 @@ async fn hold_does_not_put_off_the_next_attempt() {
 
     let too_early = new_key(&world).await.retry_after(2 * HOUR).try_start().await;
     assert_eq!(too_early.expect_err("is too early").kind(), ErrorKind::Busy);
-    assert!(matches!(call(&new_key(&world).await.retry_after(HOUR / 2), 1).await, Outcome::Ran(1)));
+    assert_matches!(call(&new_key(&world).await.retry_after(HOUR / 2), 1).await, Outcome::Ran(1));
 }
 
 #[tokio::test]
@@ -141,14 +142,14 @@ async fn hold_neither_lengthens_nor_shortens_a_retention() {
         for _ in 0..5 {
             world.clock.advance(11 * MINUTE);
             world.clock.passing(guard.renew()).await.expect("renews");
-            assert!(matches!(call(&new_key(&world).await, 2).await, Outcome::AlreadyDone(1)));
+            assert_matches!(call(&new_key(&world).await, 2).await, Outcome::AlreadyDone(1));
         }
         world.clock.advance(11 * MINUTE);
         let held_back = new_key(&world).await.try_start().await.expect_err("has expired");
         assert_eq!(held_back.kind(), ErrorKind::Busy);
         world.clock.passing(guard.release()).await.expect("releases");
 
-        assert!(matches!(call(&new_key(&world).await, 2).await, Outcome::Ran(2)));
+        assert_matches!(call(&new_key(&world).await, 2).await, Outcome::Ran(2));
     }
 }
 
@@ -176,7 +177,7 @@ async fn forget_leaves_the_holder_and_a_break_leaves_the_result() {
     let broken = hold(&world).await;
 
     key.break_lease(Break::expecting(broken.token()).now()).await.expect("breaks");
-    assert!(matches!(call(&key, 2).await, Outcome::AlreadyDone(1)));
+    assert_matches!(call(&key, 2).await, Outcome::AlreadyDone(1));
 
     let guard = hold(&world).await;
     assert!(key.forget(Forget::force()).await.expect("forgets").done.is_some());

@@ -23,8 +23,8 @@ use crate::primitives::prune::in_memory::{
     crash_and_wait, create, keys, new_process, new_world, objects,
 };
 
-const HOUR: Duration = Duration::from_secs(3600);
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const HOUR: Duration = Duration::from_hours(1);
+const DAY: Duration = Duration::from_hours(24);
 
 fn options() -> PruneOptions {
     PruneOptions::new().older_than(HOUR)

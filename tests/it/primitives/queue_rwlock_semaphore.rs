@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -395,7 +396,7 @@ async fn break_of_a_lock_under_a_ticket_leaves_the_others_held(test_store: TestS
     let rest = test_store.open().await.semaphore("x", 6).permits(5);
     rest.break_lease(Break::expecting(broken.token())).await.expect("breaks");
     let reason = tokio::time::timeout(LONG, broken.lost()).await.expect("is lost");
-    assert!(matches!(reason, LossReason::Broken { .. }), "{reason:?}");
+    assert_matches!(reason, LossReason::Broken { .. });
     broken.release().await.expect_err("is broken");
     release(rest.try_acquire().await.expect("are free")).await;
     other.confirm().await.expect("is held");

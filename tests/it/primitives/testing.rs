@@ -1,5 +1,6 @@
 //! Tests `leaselock::testing` with a running clock.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use leaselock::inspect::LockState;
@@ -11,7 +12,7 @@ use crate::crowd::under_ticket;
 
 /// Long enough that a test which waited for it in real time would appear to hang, and that any
 /// stall of the machine is negligible in comparison.
-const TTL: Duration = Duration::from_secs(600);
+const TTL: Duration = Duration::from_mins(10);
 
 async fn hold(fake: &FakeStore, name: &str) -> LockGuard {
     fake.store().lock(name).ttl(TTL).acquire().await.expect("the lock is free")
@@ -43,7 +44,7 @@ async fn busy_key_holds_its_work_back() {
     assert_eq!(refused.kind(), ErrorKind::Busy);
 
     busy.release().await.unwrap();
-    assert!(matches!(once.start().await.unwrap(), Start::Run(_)));
+    assert_matches!(once.start().await.unwrap(), Start::Run(_));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -61,7 +62,7 @@ async fn loss_is_visible_at_once_for_each_kind_of_lock() {
             assert!(guard.is_held());
             fake.lose_lease(guard.name()).await.unwrap();
             let phase = phase(guard);
-            assert!(matches!(phase, LeasePhase::Lost(LossReason::Broken { .. })), "{phase:?}");
+            assert_matches!(phase, LeasePhase::Lost(LossReason::Broken { .. }));
         }
         assert!(fake.make_busy("plain").await.unwrap().token() > plain.token());
     }
@@ -91,7 +92,7 @@ async fn outage_puts_a_lease_at_risk_and_then_ends_it() {
 
     fake.start_outage();
     fake.advance(TTL).await;
-    assert!(matches!(phase(&guard), LeasePhase::Lost(LossReason::Unreachable { .. })));
+    assert_matches!(phase(&guard), LeasePhase::Lost(LossReason::Unreachable { .. }));
 
     // The store's clock has advanced too, so a process that has never seen the lock can take it
     // over.
@@ -134,14 +135,14 @@ async fn wait_for_a_lock_of_the_same_process_is_not_skipped() {
 fn retention_ends_without_a_runtime_of_the_test() {
     leaselock::block_on(async {
         let fake = FakeStore::new();
-        let day = Duration::from_secs(24 * 3600);
+        let day = Duration::from_hours(24);
         let once = fake.store().once("key").retention(day * 30);
         let run = async || once.run(async |_| Ok::<_, Error>(7)).await.unwrap();
-        assert!(matches!(run().await, Outcome::Ran(_)));
+        assert_matches!(run().await, Outcome::Ran(_));
 
         fake.advance(day * 29).await;
         assert_eq!(once.inspect().await.unwrap().state, LockState::Done);
         fake.advance(day * 2).await;
-        assert!(matches!(run().await, Outcome::Ran(_)));
+        assert_matches!(run().await, Outcome::Ran(_));
     });
 }

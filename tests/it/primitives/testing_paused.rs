@@ -24,8 +24,8 @@ async fn lease_is_at_risk_and_then_lost_in_an_outage() {
 async fn sleep_renews_a_lease_but_a_jump_ends_it() {
     let fake = FakeStore::new();
     let guard = fake.store().lock("a").acquire().await.unwrap();
-    tokio::time::sleep(Duration::from_secs(600)).await;
-    fake.advance(Duration::from_secs(600)).await;
+    tokio::time::sleep(Duration::from_mins(10)).await;
+    fake.advance(Duration::from_mins(10)).await;
     assert!(guard.is_held());
 
     tokio::time::advance(Duration::from_secs(60)).await;
@@ -37,7 +37,7 @@ async fn sleep_renews_a_lease_but_a_jump_ends_it() {
 async fn waits_take_their_time_by_the_paused_clock() {
     let fake = FakeStore::new();
     let _busy = fake.make_busy("busy").await.unwrap();
-    let timeout = Duration::from_secs(600);
+    let timeout = Duration::from_mins(10);
     let start = tokio::time::Instant::now();
     let error = fake.store().lock("busy").acquire_timeout(timeout).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Busy);

@@ -227,7 +227,7 @@ async fn fenced_write_that_shows_the_change_is_not_confirmed() {
 async fn no_lease_is_resumed_after_the_change() {
     let bucket = Bucket::new();
     let store = bucket.process().await;
-    let lock = store.lock("x").ttl(Duration::from_secs(600)).auto_renew(false);
+    let lock = store.lock("x").ttl(Duration::from_mins(10)).auto_renew(false);
     let guard = lock.acquire().await.expect("acquires");
     let holder = guard.detach().await.expect("detaches").holder;
 

@@ -174,7 +174,7 @@ async fn check_outlasts_an_impatient_caller() {
 #[ignore = "needs an emulator"]
 async fn pass_has_the_time_of_the_store() {
     let (test_store, proxy, url) = bucket();
-    let day = Duration::from_secs(86_400);
+    let day = Duration::from_hours(24);
     proxy.plan(move |_| Fault::AddResponseHeader("date", http_date(SystemTime::now() - day * 2)));
     cycle(&url, "x").await.expect("is fit");
     let cache = String::from_utf8(test_store.get(CACHE).await).expect("is text");

@@ -13,8 +13,8 @@ use object_store::{ObjectStoreExt, PutMode};
 
 const ROUND_TRIP: Duration = Duration::from_millis(30);
 const SECOND: Duration = Duration::from_secs(1);
-const HOUR: Duration = Duration::from_secs(3600);
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const HOUR: Duration = Duration::from_hours(1);
+const DAY: Duration = Duration::from_hours(24);
 /// The number of writes in one check's races.
 const RACING_WRITES: u64 = 2 * 20 * 16;
 

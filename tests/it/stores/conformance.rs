@@ -3,6 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -237,7 +238,7 @@ async fn a_dropped_acquire_leaves_no_lock_behind(test_store: TestStore) {
     let observer = test_store.open().await;
     for name in names {
         let state = observer.lock(&name).inspect().await.expect("reads").state;
-        assert!(matches!(state, LockState::Absent | LockState::Free), "{name} is {state}");
+        assert_matches!(state, LockState::Absent | LockState::Free, "{name} is {state}");
     }
 }
 

@@ -93,7 +93,7 @@ fn write(path: &Path, content: &str) {
 /// Runs some of this binary's tests in a child process, and asserts that they pass.
 fn assert_pass(tests: &mut Command) {
     let output = tests.output().expect("runs");
-    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let printed = String::from_utf8_lossy_owned([output.stdout, output.stderr].concat());
     assert!(output.status.success() && !printed.contains(" 0 passed"), "{printed}");
 }
 

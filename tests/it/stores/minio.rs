@@ -17,7 +17,7 @@ const CACHE: &str = "/locks/.leaselock/checked-1";
 const HEALTH: &str = "/minio/health/cluster";
 /// The mark of a check that asked for the drives only if an update created a missing object.
 const PROBED: &str = "minio-checked";
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 // Responses of the health endpoint: a status, and any headers.
 const ONE_DRIVE: (u16, &str) = (200, "X-Minio-Write-Quorum: 1\r\n");

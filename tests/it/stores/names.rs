@@ -1,6 +1,7 @@
 //! Tests that a name is either rejected before any request, or works on every store, even with
 //! waiters.
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -95,7 +96,7 @@ async fn is_used_without_trouble(cloud: Cloud, prefix: &str, name: &str) -> bool
 
         let once = store.once(name).trust_key(true);
         let outcome = once.run(async |_| Ok::<_, Error>(1)).await.expect("runs");
-        assert!(matches!(outcome, Outcome::Ran(1)));
+        assert_matches!(outcome, Outcome::Ran(1));
     };
     others.await;
 

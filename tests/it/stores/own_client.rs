@@ -36,7 +36,7 @@ const SAVED: &str = ".leaselock/checked-1-";
 /// The number of writes in one check's races.
 const RACING_WRITES: u64 = 2 * 20 * 16;
 const MINUTE: Duration = Duration::from_secs(60);
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 #[tokio::test(start_paused = true)]
 async fn later_process_commits_with_few_requests() {

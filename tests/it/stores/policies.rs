@@ -2,6 +2,7 @@
 //! exactly what its policy says, and must need every permission granted. `./test permissions` does
 //! the equivalent over HTTP, with real programs.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +70,7 @@ async fn work_as_holder(store: &Store) -> leaselock::Result<()> {
     store.semaphore("APP/licences", 2).permits(1).acquire().await?.release().await?;
     store.election("APP/leader").campaign().await?.resign().await?;
     let once = store.once("APP/close").run(async |_| Ok::<_, Error>(7)).await?;
-    assert!(matches!(once, leaselock::once::Outcome::Ran(7)));
+    assert_matches!(once, leaselock::once::Outcome::Ran(7));
     let job = store.once_per("APP/job", Schedule::parse("3650d", Some("UTC"))?);
     drop(job.run(async |_| Ok::<_, Error>(())).await?);
     assert!(store.status().of(["APP/"]).read().await?.is_ok, "the job has its marker");

@@ -23,7 +23,7 @@ use tracing::subscriber::DefaultGuard;
 use tracing::{Event, Level, Metadata, Subscriber};
 
 /// Long enough that no renewal shows up in the request counts.
-const TTL: Duration = Duration::from_secs(600);
+const TTL: Duration = Duration::from_mins(10);
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// Generates a test from each function for each cloud, both on its emulator and on an in-memory

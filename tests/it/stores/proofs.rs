@@ -2,6 +2,7 @@
 //! win, even though its next check would pass (hazard H14). Such an observation is called a
 //! *proof*.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,7 +18,7 @@ use object_store::{ObjectStoreExt, PutMode};
 
 const CACHE: &str = ".leaselock/checked-1";
 const SECOND: Duration = Duration::from_secs(1);
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 fn new_world() -> World {
     World::new().with_round_trip(Duration::from_millis(30))
@@ -67,10 +68,7 @@ fn assert_refused(result: leaselock::Result<()>) {
 fn assert_only_the_proof_fails(diagnosis: leaselock::Result<Diagnosis>) {
     let diagnosis = diagnosis.expect("is open");
     let failed: Vec<_> = diagnosis.findings.iter().filter(|it| it.speaks_against()).collect();
-    assert!(
-        matches!(failed[..], [only] if only.check == "never let two writers win"),
-        "{failed:?}"
-    );
+    assert_matches!(failed[..], [only] if only.check == "never let two writers win", "{failed:?}");
     assert_refused(Err(diagnosis.obstacle().expect("has one").problems[0].clone()));
 }
 

@@ -18,7 +18,7 @@ use object_store::ObjectStore;
 use tokio::time::Instant;
 
 /// The host's uptime at the start of a test.
-const UPTIME: Duration = Duration::from_secs(3600);
+const UPTIME: Duration = Duration::from_hours(1);
 
 /// The wall time at the start of a test, in microseconds since 1970. This is in November 2026.
 const START_MICROS: i64 = 1_795_000_000_000_000;

@@ -106,7 +106,7 @@ impl Samples {
     fn into_row(self) -> Result<String> {
         let Self { name, mut times, errors } = self;
         if errors.len() >= times.len() {
-            let cause = errors.first().map(Error::to_string).unwrap_or_default();
+            let cause = errors.first().map_or_default(Error::to_string);
             return Err(format!("{} requests to {name} failed: {cause}", errors.len()).into());
         }
 

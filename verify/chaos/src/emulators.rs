@@ -92,7 +92,7 @@ impl<'a> Emulators<'a> {
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let output = self.processes.run(&mut command)?;
         if output.status.success() {
-            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+            return Ok(String::from_utf8_lossy_owned(output.stdout));
         }
         let error = String::from_utf8_lossy(&output.stderr);
         Err(io::Error::other(format!("localstack/{name}: {}: {}", output.status, error.trim_end())))

@@ -17,7 +17,7 @@ use crate::tally::{Counts, NamedCounts};
 /// How far a wait may exceed the promised bound, to allow for a busy host.
 const SLACK: Duration = Duration::from_secs(10);
 /// Timeout for checking a history. A linearizable history takes only moments.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
+const CHECK_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The results for one store.
 #[derive(Debug)]

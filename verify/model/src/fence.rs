@@ -201,7 +201,7 @@ impl FenceWorld {
     ) {
         let tag = state.tags;
         state.tags += 1;
-        let mut content = base.as_ref().map(|object| object.content.clone()).unwrap_or_default();
+        let mut content = base.as_ref().map_or_default(|object| object.content.clone());
         if puts {
             content.push(tag);
         }

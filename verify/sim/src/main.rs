@@ -195,11 +195,11 @@ fn many(arguments: &Arguments) -> ExitCode {
     };
     if arguments.until_violation {
         println!("caught at seed {seed}");
-        println!("{}", outcome.violation.as_ref().map(ToString::to_string).unwrap_or_default());
+        println!("{}", outcome.violation.as_ref().map_or_default(ToString::to_string));
         return ExitCode::FAILURE;
     }
     for (seed, outcome) in &sum.failed {
-        let violation = outcome.violation.as_ref().map(ToString::to_string).unwrap_or_default();
+        let violation = outcome.violation.as_ref().map_or_default(ToString::to_string);
         println!("seed {seed}: {violation}");
     }
     explain(outcome, arguments);

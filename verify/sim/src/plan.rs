@@ -479,7 +479,7 @@ impl StorePlan {
 }
 
 /// The length of a lull: enough for an hour to pass on the slowest clock after the last lease ends.
-const LULL: Duration = Duration::from_secs(90 * 60);
+const LULL: Duration = Duration::from_mins(90);
 const LULLS: u32 = 2;
 
 /// When pruners run, and what they may delete.

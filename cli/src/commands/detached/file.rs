@@ -286,7 +286,7 @@ mod tests {
             store: "file:///x".to_owned(),
             holder: "00000000-0000-4000-8000-000000000007".parse().unwrap(),
             token: FencingToken::new(5).unwrap(),
-            ttl: Duration::from_secs(600),
+            ttl: Duration::from_mins(10),
             expires_at: SystemTime::UNIX_EPOCH + Duration::from_millis(1_700_000_000_123),
         }
     }

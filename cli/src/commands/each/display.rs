@@ -95,7 +95,7 @@ impl Display {
     pub(super) fn finish(self, report: Option<&Report>) -> Losses {
         let has_log_failed = self.log.is_some_and(JobLog::finish);
         let last_reading = report.and_then(|report| self.gauge.lock().last_reading(report));
-        let mut losses = self.printer.map(|it| it.finish(last_reading)).unwrap_or_default();
+        let mut losses = self.printer.map_or_default(|it| it.finish(last_reading));
         losses.has_log_failed |= has_log_failed;
         losses
     }

@@ -60,7 +60,7 @@ pub(super) fn check_common_mistakes(template: &[OsString]) -> Result<(), CliErro
 /// Rejects `echo` as the program. Users of xargs put it before a command to preview it, but here
 /// its success would mark every item as done.
 pub(super) fn check_not_echo(template: &[OsString]) -> Result<(), CliError> {
-    let program = template.first().map(|word| word.to_string_lossy()).unwrap_or_default();
+    let program = template.first().map_or_default(|word| word.to_string_lossy());
     if program != "echo" && !program.ends_with("/bin/echo") {
         return Ok(());
     }

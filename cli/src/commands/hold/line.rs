@@ -86,6 +86,8 @@ fn decode_result(json: &[u8]) -> WorkResult {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -100,8 +102,8 @@ mod tests {
         assert_eq!(Line::parse(b"finish 12\n"), Line::Finish(Ok("12".into())));
 
         for line in [b"finish 12", b"finish \xff\n"] {
-            assert!(matches!(Line::parse(line), Line::Finish(Err(_))), "{line:?}");
+            assert_matches!(Line::parse(line), Line::Finish(Err(_)), "{line:?}");
         }
-        assert!(matches!(Line::parse_truncated(b"finish true"), Line::Finish(Err(_))));
+        assert_matches!(Line::parse_truncated(b"finish true"), Line::Finish(Err(_)));
     }
 }

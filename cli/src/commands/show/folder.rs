@@ -38,7 +38,7 @@ impl Folder {
         name: &str,
         absent: Option<LockInfo>,
     ) -> Result<Option<Self>, CliError> {
-        let prefix = name.strip_suffix('/').unwrap_or(name).to_owned();
+        let prefix = name.trim_suffix('/').to_owned();
         let names = list_steps(store, &prefix).await?;
         if names.is_empty() && absent.is_some() {
             return Ok(None);

@@ -88,7 +88,7 @@ pub(super) fn lines(info: &LockInfo) -> Vec<String> {
     let kind = info.kind.unwrap_or(Kind::Lock);
 
     let mut lines = vec![field(kind.as_str(), &format::printable(&info.name))];
-    let usage = summary::usage(info).map_or_else(String::new, |usage| format!(" ({usage})"));
+    let usage = summary::usage(info).map_or_default(|usage| format!(" ({usage})"));
     lines.push(field("state", &format!("{}{usage}", summary::state_word(info.state))));
     if info.attempts > 0 {
         lines.push(field("attempts", &summary::failed_attempts(info)));

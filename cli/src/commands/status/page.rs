@@ -20,7 +20,7 @@ const SCRIPT: &str = include_str!("page.js");
 const SCRIPT_HASH: &str = "SyyEkZ97QYMHM2NwBEz5LFcIfSqBsUr5KWhQClNxgJg=";
 
 /// The age at which the page warns that it's old. The alert `LeaselockStatusStale` uses the same.
-const MAX_AGE: Duration = Duration::from_secs(20 * 60);
+const MAX_AGE: Duration = Duration::from_mins(20);
 
 /// The timeline has a grid line at each quarter. Must match the style sheet.
 const TICKS: u32 = 4;
@@ -220,7 +220,7 @@ fn bars_by_host(job: &JobStatus, now: SystemTime) -> BTreeMap<String, Vec<Bar>> 
             ended if ended.may_be_half_done() => "failed",
             _ => "succeeded",
         };
-        let reason = hold.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        let reason = hold.reason.as_ref().map_or_default(|reason| format!(": {reason}"));
         let bar =
             Bar { from: hold.from, to: hold.to, class, description: format!("{class}{reason}") };
         hosts.entry(hold.owner.host.clone()).or_default().push(bar);

@@ -80,6 +80,7 @@ pub(super) fn create_private(path: &Path) -> io::Result<File> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
@@ -103,16 +104,16 @@ mod tests {
     fn file_that_others_may_have_written_is_untrusted() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let someone_else = Uid::from_raw(geteuid().as_raw() + 1);
-        assert!(matches!(open(file.path(), &[someone_else]), Err(OpenError::Untrusted(_))));
+        assert_matches!(open(file.path(), &[someone_else]), Err(OpenError::Untrusted(_)));
 
         fs::set_permissions(file.path(), fs::Permissions::from_mode(0o666)).unwrap();
-        assert!(matches!(open(file.path(), &[geteuid()]), Err(OpenError::Untrusted(_))));
+        assert_matches!(open(file.path(), &[geteuid()]), Err(OpenError::Untrusted(_)));
     }
 
     #[test]
     fn file_below_dev_null_is_absent() {
         let opened = open(Path::new("/dev/null/leaselock.toml"), &[geteuid()]);
 
-        assert!(matches!(opened, Err(OpenError::Absent)));
+        assert_matches!(opened, Err(OpenError::Absent));
     }
 }

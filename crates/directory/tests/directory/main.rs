@@ -7,6 +7,7 @@ mod listing;
 mod processes;
 mod spelling;
 
+use std::assert_matches;
 use std::fs;
 use std::fs::Permissions;
 use std::mem::DropGuard;
@@ -108,19 +109,19 @@ async fn every_put_mode_keeps_its_attributes() {
         let path = Path::from("locks/a.json");
 
         let absent = put(&store, &path, "0", update("\"0\"".to_owned()), &attributes).await;
-        assert!(matches!(absent, Err(Error::Precondition { .. })));
+        assert_matches!(absent, Err(Error::Precondition { .. }));
         let created = put(&store, &path, "1", PutMode::Create, &attributes).await.unwrap();
         let e_tag = created.e_tag.unwrap();
         assert_eq!(e_tag.len(), 34);
         assert_eq!(read(&store, &path).await, ("1".to_owned(), e_tag.clone(), attributes.clone()));
         let again = put(&store, &path, "2", PutMode::Create, &attributes).await;
-        assert!(matches!(again, Err(Error::AlreadyExists { .. })));
+        assert_matches!(again, Err(Error::AlreadyExists { .. }));
 
         let updated = put(&store, &path, "22", update(e_tag.clone()), &attributes).await.unwrap();
         let stale = put(&store, &path, "3", update(e_tag.clone()), &attributes).await;
-        assert!(matches!(stale, Err(Error::Precondition { .. })));
+        assert_matches!(stale, Err(Error::Precondition { .. }));
         let none = put(&store, &path, "3", update(None), &attributes).await;
-        assert!(matches!(none, Err(Error::Generic { .. })));
+        assert_matches!(none, Err(Error::Generic { .. }));
         assert_eq!(
             read(&store, &path).await,
             ("22".to_owned(), updated.e_tag.unwrap(), attributes.clone())
@@ -142,7 +143,7 @@ async fn every_put_mode_keeps_its_attributes() {
 
         store.delete(&path).await.unwrap();
         let gone = store.delete(&path).await;
-        assert!(matches!(gone, Err(Error::NotFound { .. })));
+        assert_matches!(gone, Err(Error::NotFound { .. }));
         assert_eq!(files(&directory.path().join("locks")), [""; 0]);
         assert_eq!(names(&store, None).await, ["copy"]);
     }
@@ -160,12 +161,12 @@ async fn reads_honour_ranges_and_conditions() {
     assert_eq!(ranges, ["0", "89"]);
     let unchanged = GetOptions::new().with_if_none_match(meta.e_tag.clone());
     let unchanged = store.get_opts(&path, unchanged).await;
-    assert!(matches!(unchanged, Err(Error::NotModified { .. })));
+    assert_matches!(unchanged, Err(Error::NotModified { .. }));
     let head = GetOptions::new().with_head(true).with_if_match(Some("\"no\""));
     let head = store.get_opts(&path, head).await;
-    assert!(matches!(head, Err(Error::Precondition { .. })));
+    assert_matches!(head, Err(Error::Precondition { .. }));
     let beyond = store.get_range(&path, 10..11).await;
-    assert!(matches!(beyond, Err(Error::Generic { .. })));
+    assert_matches!(beyond, Err(Error::Generic { .. }));
 }
 
 #[tokio::test]
@@ -257,10 +258,10 @@ async fn plain_file_blocks_an_object_of_its_name() {
     fs::create_dir(directory.path().join("b#")).unwrap();
     fs::write(directory.path().join("a"), "by hand").unwrap();
     fs::write(directory.path().join("c#"), "by hand").unwrap();
-    assert!(matches!(store.get(&Path::from("a")).await, Err(Error::NotFound { .. })));
+    assert_matches!(store.get(&Path::from("a")).await, Err(Error::NotFound { .. }));
     for name in ["a", "c"] {
         let put = store.put(&Path::from(name), "x".into()).await.unwrap_err();
-        assert!(matches!(put, Error::PermissionDenied { .. }), "{put}");
+        assert_matches!(put, Error::PermissionDenied { .. }, "{put}");
         assert!(put.to_string().contains("in the way"), "{put}");
     }
     store.put(&Path::from("b"), "x".into()).await.unwrap();
@@ -341,11 +342,11 @@ async fn links_out_of_the_root_are_refused() {
             let Err(Error::PermissionDenied { source, .. }) = result else {
                 panic!("{name}: {result:?}");
             };
-            assert!(matches!(source.downcast_ref(), Some(DirectoryError::OutsideRoot(_))));
+            assert_matches!(source.downcast_ref(), Some(DirectoryError::OutsideRoot(_)));
         }
     }
     let listed: Result<Vec<_>> = store.list(Some(&Path::from("out"))).try_collect().await;
-    assert!(matches!(listed, Err(Error::PermissionDenied { .. })));
+    assert_matches!(listed, Err(Error::PermissionDenied { .. }));
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 1);
     let secret = fs::read_to_string(outside.path().join("secret"));
     assert_eq!(secret.unwrap(), "secret");
@@ -353,7 +354,7 @@ async fn links_out_of_the_root_are_refused() {
     store.put(&Path::from("in/x"), "x".into()).await.unwrap();
     assert_eq!(read(&store, &Path::from("real/x")).await.0, "x");
     let link = store.put(&Path::from("link"), "y".into()).await;
-    assert!(matches!(link, Err(Error::PermissionDenied { .. })));
+    assert_matches!(link, Err(Error::PermissionDenied { .. }));
     assert_eq!(names(&store, None).await, ["real/x"]);
 }
 
@@ -403,9 +404,9 @@ async fn names_map_to_files_and_lists_follow_prefixes() {
     for name in ["a", "a/empty", "none", "none/none", "ab/c", ".leaselock-dir.lock", ""] {
         let path = Path::from(name);
         let got = store.get(&path).await;
-        assert!(matches!(got, Err(Error::NotFound { .. })), "{name}");
+        assert_matches!(got, Err(Error::NotFound { .. }), "{name}");
         let deleted = store.delete(&path).await;
-        assert!(matches!(deleted, Err(Error::NotFound { .. })), "{name}");
+        assert_matches!(deleted, Err(Error::NotFound { .. }), "{name}");
     }
     // An object can have the same name as a directory of other objects.
     store.put(&Path::from("a"), "x".into()).await.unwrap();
@@ -486,7 +487,7 @@ async fn open_needs_a_directory_and_create_makes_one() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path().join("a/b/c");
     let absent = DirectoryStore::open(&root).unwrap_err();
-    assert!(matches!(absent, Error::NotFound { .. }), "{absent}");
+    assert_matches!(absent, Error::NotFound { .. }, "{absent}");
     let store = DirectoryStore::create(&root).unwrap();
     assert_eq!(
         store.to_string(),
@@ -562,12 +563,12 @@ async fn conditional_delete_removes_only_the_current_version() {
     let old = store.put(&key, "1".into()).await.unwrap().e_tag.unwrap();
     let new = store.put(&key, "2".into()).await.unwrap().e_tag.unwrap();
 
-    assert!(matches!(store.delete_if(&key, &old).await, Err(Error::Precondition { .. })));
+    assert_matches!(store.delete_if(&key, &old).await, Err(Error::Precondition { .. }));
     store.head(&key).await.unwrap();
 
     store.delete_if(&key, &new).await.unwrap();
-    assert!(matches!(store.head(&key).await, Err(Error::NotFound { .. })));
-    assert!(matches!(store.delete_if(&key, &new).await, Err(Error::Precondition { .. })));
+    assert_matches!(store.head(&key).await, Err(Error::NotFound { .. }));
+    assert_matches!(store.delete_if(&key, &new).await, Err(Error::Precondition { .. }));
 }
 
 #[tokio::test]
@@ -580,7 +581,7 @@ async fn conditional_delete_takes_away_the_version_of_a_frozen_creator() {
     fs::create_dir(&staged).unwrap();
     let file = fs::File::open(&staged).unwrap();
     let now = file.metadata().unwrap().modified().unwrap();
-    file.set_modified(now - Duration::from_secs(3600)).unwrap();
+    file.set_modified(now - Duration::from_hours(1)).unwrap();
 
     let pruner = DirectoryStore::open(directory.path()).unwrap();
     pruner.delete_if(&key, &e_tag).await.unwrap();

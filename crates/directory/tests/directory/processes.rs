@@ -3,6 +3,7 @@
 //! Each child process re-executes this test binary, and reads its role from an environment
 //! variable.
 
+use std::assert_matches;
 use std::path::Path as FilePath;
 use std::process::{Child, Command, Stdio};
 
@@ -186,7 +187,7 @@ async fn check_killed_writers(padding: usize) {
         assert_eq!(files(), 2, "the next writer removes the files of killed writers");
         assert_eq!(Counter::read(&store, &path(), padding).await.unwrap(), next);
         let stale = found.write(&store, &path(), padding).await;
-        assert!(matches!(stale, Err(Error::Precondition { .. })));
+        assert_matches!(stale, Err(Error::Precondition { .. }));
         last = next.value;
     }
     println!("{last} writes, {interrupted} writers killed while writing");

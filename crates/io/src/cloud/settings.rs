@@ -464,13 +464,13 @@ pub(super) fn server_of(endpoint: &Url) -> String {
         "localhost" => "127.0.0.1",
         host => host,
     };
-    let port = endpoint.port().map(|port| format!(":{port}")).unwrap_or_default();
+    let port = endpoint.port().map_or_default(|port| format!(":{port}"));
     format!("{host}{port}{}", endpoint.path().trim_end_matches('/'))
 }
 
 /// Removes the quotes around `value`, which stay when an env file is loaded without a shell.
 pub(super) fn without_quotes(value: &str) -> &str {
-    let inside = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
+    let inside = |quote| value.strip_circumfix(quote, quote);
     inside('"').or(inside('\'')).filter(|inside| !inside.is_empty()).unwrap_or(value)
 }
 

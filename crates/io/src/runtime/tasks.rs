@@ -162,7 +162,7 @@ const MAX_BLOCKING_THREADS: usize = 32;
 
 /// Keeps idle blocking threads alive indefinitely, so that a process that has reached its thread
 /// limit can still resolve a store's address.
-const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+const THREAD_KEEP_ALIVE: Duration = Duration::from_hours(36_500 * 24);
 
 /// Starts a dedicated runtime, or returns the reason why it couldn't be started.
 fn start_dedicated_runtime() -> Result<Runtime, String> {

@@ -177,7 +177,7 @@ pub fn misplaced_secret(url: &str) -> Option<&'static str> {
     // it, or uppercase letters in the middle of a word.
     let first_value = url[location.len()..].find('=').map_or(url.len(), |at| location.len() + at);
     let before_at = url[scheme.len()..first_value].rsplit_once('@').map_or("", |(text, _)| text);
-    let user = before_at.strip_prefix("://").unwrap_or(before_at);
+    let user = before_at.trim_prefix("://");
     let has_capitals = user.contains(|it: char| it.is_ascii_uppercase());
     let may_have_key = user.contains(':') || (has_capitals && !user.split('@').all(is_plain));
     let is_cut_password = may_have_key && user.contains(['/', '?', '#']);

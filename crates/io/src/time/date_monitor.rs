@@ -39,7 +39,7 @@ pub(super) const DATE_MARGIN: Duration = RESOLUTION.saturating_add(MAX_LAG);
 /// How long to ignore the store's clock after its dates contradict each other. This is a judgment
 /// call: a shorter period might end before we hit the faulty front end again, and a longer one
 /// keeps takeovers slow after a one-off clock adjustment.
-const DISTRUST_FOR: Duration = Duration::from_secs(60 * 60);
+const DISTRUST_FOR: Duration = Duration::from_hours(1);
 /// Our clock and the store's may drift apart by one part in this many, which is well above the
 /// drift of ordinary clocks. Allowing more would hide real disagreements. Allowing less only risks
 /// a false alarm, which slows takeovers.

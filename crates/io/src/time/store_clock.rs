@@ -224,7 +224,7 @@ mod tests {
         let transport = Transport::in_memory(Backend::Directory(directory.clone()));
         let clock = StoreClock::default();
         // This creates a real file, which can take longer than `TIMEOUT` on a busy host.
-        let now = clock.fetch(&transport, Duration::from_secs(600)).await.unwrap();
+        let now = clock.fetch(&transport, Duration::from_mins(10)).await.unwrap();
 
         let late_date = now.at_least.minus(LONGEST_STALL);
         let late = StoreTimeBounds::from_date(late_date, directory.max_lag(), now.at, now.at);

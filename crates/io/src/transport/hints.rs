@@ -263,7 +263,7 @@ pub(crate) fn missing_bucket(body: &str) -> Error {
 /// Returns the error for a plain HTTP endpoint when HTTP isn't allowed. `variable` is the
 /// provider's environment variable that would allow it, if known.
 pub(crate) fn plain_http(endpoint: &str, variable: Option<&str>) -> Error {
-    let as_variable = variable.map(|name| format!(" ({name}=true)")).unwrap_or_default();
+    let as_variable = variable.map_or_default(|name| format!(" ({name}=true)"));
     let hint = format!("use https://, or allow it with the option allow_http=true{as_variable}");
 
     // This message may be logged, and an endpoint can have a secret before or after its host.

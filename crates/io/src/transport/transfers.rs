@@ -23,7 +23,7 @@ pub(crate) const LARGE_DOWNLOAD: u64 = 64 << 10;
 const MIN_UPLOAD_RATE: u64 = 10_000;
 /// Caps an upload's extra time. Otherwise a large write that gets no response would block its
 /// caller for days.
-const MAX_UPLOAD_TIME: Duration = Duration::from_secs(15 * 60);
+const MAX_UPLOAD_TIME: Duration = Duration::from_mins(15);
 
 /// A request extension that tells our connector not to wait for a large response body.
 #[derive(Clone, Copy, Debug)]

@@ -112,7 +112,7 @@ impl Error {
 /// Formats an optional detail as `: detail`. Returns an empty string for `None`, so that the
 /// message doesn't end in a colon.
 fn after_colon(text: &Option<String>) -> String {
-    text.as_ref().map(|text| format!(": {text}")).unwrap_or_default()
+    text.as_ref().map_or_default(|text| format!(": {text}"))
 }
 
 impl From<EntryLost> for LossReason {

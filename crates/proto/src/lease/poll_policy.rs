@@ -11,7 +11,7 @@ use crate::types::error::Result;
 
 /// The longest polling interval that a user may configure. The value is a judgement call: longer
 /// intervals would save almost nothing, and a free lock could go unnoticed for hours.
-const MAX_DELAY: Duration = Duration::from_secs(3600);
+const MAX_DELAY: Duration = Duration::from_hours(1);
 
 /// The default policy's maximum interval.
 const DEFAULT_LONGEST: Duration = Duration::from_secs(5);

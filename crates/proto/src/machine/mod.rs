@@ -783,7 +783,7 @@ impl RecordMachine {
         }
 
         // If one waiter ahead of us has gone, more may have, and a new listing shows them all.
-        let waiting = self.queue.listing().map(|listing| listing.waiting()).unwrap_or_default();
+        let waiting = self.queue.listing().map_or_default(|listing| listing.waiting());
         if waiting.iter().any(|listed| listed.ticket.id == ticket.id) {
             self.queue.discard_listing();
         }

@@ -1,6 +1,7 @@
 //! Scripted tests of a whole `RecordMachine`. Each test plays both the callers and the store: it
 //! feeds the machine an input, and then asserts which request or event comes out.
 
+use std::assert_matches;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,7 +108,7 @@ impl Conversation {
     #[track_caller]
     fn expect_read(&mut self) {
         let action = self.next_action();
-        assert!(matches!(action, Some(Action::Read { .. })), "{action:?}");
+        assert_matches!(action, Some(Action::Read { .. }));
     }
 
     #[track_caller]
@@ -198,7 +199,7 @@ fn uncontended_lock_takes_a_read_a_write_and_a_write_to_release() {
 
     let release = talk.machine.release(guard, ReleaseKind::Release).unwrap();
     assert!(talk.expect_write_and_apply().holders.is_empty());
-    assert!(matches!(talk.reply_to(release), Some(Reply::Released(ReleaseOutcome::Released))));
+    assert_matches!(talk.reply_to(release), Some(Reply::Released(ReleaseOutcome::Released)));
     talk.expect_no_action();
 }
 
@@ -209,7 +210,7 @@ fn new_record_starts_its_tokens_from_the_stores_time() {
     talk.expect_read();
     talk.respond(Response::Read(Ok(absent().into())));
 
-    assert!(matches!(talk.next_action(), Some(Action::Query(Query::InitialToken(_), _))));
+    assert_matches!(talk.next_action(), Some(Action::Query(Query::InitialToken(_), _)));
     talk.respond(Response::Query(Ok(QueryResult::InitialToken(token(5000)))));
 
     let write = talk.expect_write();
@@ -244,7 +245,7 @@ fn lost_race_ends_a_single_attempt_as_busy() {
     talk.respond(Response::Write(WriteOutcome::Conflict(winner)));
 
     talk.expect_no_action();
-    assert!(matches!(talk.reply_to(op), Some(Reply::Busy { is_contended: false, .. })));
+    assert_matches!(talk.reply_to(op), Some(Reply::Busy { is_contended: false, .. }));
 }
 
 #[test]
@@ -257,7 +258,7 @@ fn race_that_another_task_loses_ends_a_single_attempt_too() {
     // The update goes first, and blocks the acquisition for as long as its writes keep conflicting.
     talk.expect_write_and_refuse(&held_by_another());
 
-    assert!(matches!(talk.reply_to(op), Some(Reply::Busy { .. })));
+    assert_matches!(talk.reply_to(op), Some(Reply::Busy { .. }));
 }
 
 #[test]
@@ -283,15 +284,15 @@ fn caller_does_not_fail_by_a_check_of_the_store_that_began_before_it_asked() {
     talk.env.is_store_verified = false;
     let earlier = talk.acquire(1, Wait::Try);
     talk.expect_read_and_return(&free());
-    assert!(matches!(talk.expect_query(), Query::CheckStore));
+    assert_matches!(talk.expect_query(), Query::CheckStore);
     talk.acquire(2, Wait::Try);
 
     talk.respond(Response::Query(Err(Error::new(ErrorKind::PermissionDenied, "denied"))));
 
-    assert!(matches!(talk.events()[..], [Event::Reply(failed, Err(_))] if failed == earlier));
+    assert_matches!(talk.events()[..], [Event::Reply(failed, Err(_))] if failed == earlier);
     talk.sleep_until_timeout();
     talk.expect_read_and_return(&free());
-    assert!(matches!(talk.expect_query(), Query::CheckStore));
+    assert_matches!(talk.expect_query(), Query::CheckStore);
 }
 
 #[test]
@@ -302,13 +303,13 @@ fn failed_check_of_the_store_ends_all_waits_that_it_has_outlasted() {
     talk.acquire(1, wait);
     talk.acquire(2, wait);
     talk.expect_read_and_return(&free());
-    assert!(matches!(talk.expect_query(), Query::CheckStore));
+    assert_matches!(talk.expect_query(), Query::CheckStore);
     talk.pass(2 * SECOND);
     talk.expect_no_action();
 
     talk.respond(Response::Query(Err(unavailable())));
 
-    assert!(matches!(talk.events()[..], [Event::Reply(_, Err(_)), Event::Reply(_, Err(_))]));
+    assert_matches!(talk.events()[..], [Event::Reply(_, Err(_)), Event::Reply(_, Err(_))]);
 }
 
 #[test]
@@ -426,7 +427,7 @@ fn cleanup_of_an_ambiguous_creation_asks_again_where_tokens_start() {
 
     talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
 
-    assert!(matches!(talk.expect_query(), Query::InitialToken(None)));
+    assert_matches!(talk.expect_query(), Query::InitialToken(None));
     talk.respond(Response::Query(Ok(QueryResult::InitialToken(token(9000)))));
     let record = talk.expect_write_and_apply();
     assert!(record.holders.is_empty());
@@ -452,14 +453,14 @@ fn cleanup_that_gets_no_initial_token_reads_again() {
     talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
 
     // The time from before the creation must not be used again.
-    assert!(matches!(talk.expect_query(), Query::InitialToken(None)));
+    assert_matches!(talk.expect_query(), Query::InitialToken(None));
     talk.respond(Response::Query(Err(unavailable())));
     talk.sleep_until_timeout();
 
     talk.expect_read();
     let (response, time) = dated(talk.now.boot);
     talk.respond(response);
-    assert!(matches!(talk.expect_query(), Query::InitialToken(Some(it)) if it == time));
+    assert_matches!(talk.expect_query(), Query::InitialToken(Some(it)) if it == time);
 }
 
 #[test]
@@ -477,7 +478,7 @@ fn only_an_acknowledged_renewal_extends_the_lease() {
     talk.expect_write();
     talk.pass(SECOND);
     talk.acknowledge_write();
-    assert!(matches!(talk.events()[0], Event::Renewed(of, from) if of == guard && from == sent));
+    assert_matches!(talk.events()[0], Event::Renewed(of, from) if of == guard && from == sent);
 }
 
 #[test]
@@ -965,7 +966,7 @@ impl Conversation {
     #[track_caller]
     fn expect_listing(&mut self) {
         let action = self.next_action();
-        assert!(matches!(action, Some(Action::ListTickets { .. })), "{action:?}");
+        assert_matches!(action, Some(Action::ListTickets { .. }));
     }
 
     #[track_caller]
@@ -1112,7 +1113,7 @@ fn release_is_answered_only_after_its_ticket_is_deleted() {
     assert!(talk.reply_to(release).is_none());
 
     talk.respond(Response::TicketClosed { id: ticket.id, has_ended: true });
-    assert!(matches!(talk.reply_to(release), Some(Reply::Released(ReleaseOutcome::Released))));
+    assert_matches!(talk.reply_to(release), Some(Reply::Released(ReleaseOutcome::Released)));
 }
 
 #[test]
@@ -1270,7 +1271,7 @@ fn holder_in_a_crowd_releases_by_deleting_its_ticket() {
         assert!(talk.reply_to(release).is_none());
 
         talk.respond(Response::TicketClosed { id: ticket.id, has_ended });
-        assert!(matches!(talk.reply_to(release), Some(Reply::Released(got)) if got == expected));
+        assert_matches!(talk.reply_to(release), Some(Reply::Released(got)) if got == expected);
     }
 }
 
@@ -1407,7 +1408,7 @@ fn ticket_that_others_end_before_its_creation_is_acknowledged_is_not_opened_agai
     talk.expect_read_and_return(&ticket::end(&created, talk.now.wall));
 
     talk.expect_no_action();
-    assert!(matches!(talk.events()[..], [Event::Reply(failed, Err(_))] if failed == op));
+    assert_matches!(talk.events()[..], [Event::Reply(failed, Err(_))] if failed == op);
 }
 
 #[test]
@@ -1519,14 +1520,14 @@ fn single_attempt_does_not_chase_tickets_that_appear_ahead_of_it() {
     let op = talk.acquire(1, Wait::Try);
     talk.expect_read_and_return(&record);
     talk.expect_listing_and_return(std::slice::from_ref(&first));
-    assert!(matches!(talk.expect_query(), Query::CheckTickets { .. }));
+    assert_matches!(talk.expect_query(), Query::CheckTickets { .. });
 
     let states = vec![(first, TicketState::Closed)];
     talk.respond(Response::Query(Ok(QueryResult::TicketsChecked(states))));
     talk.expect_listing_and_return(&[second]);
 
     talk.expect_no_action();
-    assert!(matches!(talk.reply_to(op), Some(Reply::Busy { .. })));
+    assert_matches!(talk.reply_to(op), Some(Reply::Busy { .. }));
 }
 
 /// Makes a single attempt on `record`, whose holders have all deleted their tickets. Only `waiter`
@@ -1618,7 +1619,7 @@ fn unlisted_permits_that_are_still_held_keep_a_single_attempt_from_overtaking() 
     let (mut talk, op, waiter) = attempt_beside_unlisted_permits(alive());
     talk.expect_ticket_reads(&[waiter], alive());
     talk.expect_no_action();
-    assert!(matches!(talk.reply_to(op), Some(Reply::Busy { .. })));
+    assert_matches!(talk.reply_to(op), Some(Reply::Busy { .. }));
 }
 
 #[test]
@@ -1628,7 +1629,7 @@ fn reader_behind_a_waiting_writer_reads_no_tickets_of_a_crowd_that_has_left() {
     let (mut talk, op) = attempt_after_a_crowd_has_left(reader(1), &record, &writer);
     talk.expect_ticket_reads(&[writer], alive());
     talk.expect_no_action();
-    assert!(matches!(talk.reply_to(op), Some(Reply::Busy { .. })));
+    assert_matches!(talk.reply_to(op), Some(Reply::Busy { .. }));
 }
 
 /// Returns whether the second waiter for `record` lists the queue again within 20 seconds if

@@ -165,6 +165,8 @@ impl Updates {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::machine::io::Event;
     use crate::machine::testing::{START, UPDATE, unavailable};
@@ -181,7 +183,7 @@ mod tests {
         assert!(outbox.take_events().is_empty());
 
         updates.on_conflict("x", &Snapshot::default(), &mut outbox);
-        assert!(matches!(outbox.take_events()[..], [Event::Reply(_, Err(_))]));
+        assert_matches!(outbox.take_events()[..], [Event::Reply(_, Err(_))]);
     }
 
     #[test]
@@ -195,7 +197,7 @@ mod tests {
 
         updates.on_read_failed(start, &unavailable(), &Snapshot::default(), &mut outbox);
 
-        assert!(matches!(outbox.take_events()[..], [Event::Reply(op, Err(_))] if op == earlier));
+        assert_matches!(outbox.take_events()[..], [Event::Reply(op, Err(_))] if op == earlier);
         assert!(!updates.is_empty());
     }
 }

@@ -36,7 +36,7 @@ use crate::types::token::FencingToken;
 ///
 /// This must be well below one hour, the minimum age for pruning a record. It must also be far
 /// above the usual request latency and the error in the store's timestamps.
-pub const MAX_DELAY: Duration = Duration::from_secs(600);
+pub const MAX_DELAY: Duration = Duration::from_mins(10);
 
 /// The start of the year 2000, in microseconds. A smaller counter, such as a ticket's, didn't start
 /// from the store's time, so it can't reveal a delay.

@@ -509,6 +509,8 @@ pub fn resize(current: &Record, limit: u32) -> Record {
 mod tests {
     //! Example cases. `tests/properties/decisions.rs` checks the rules on arbitrary records.
 
+    use std::assert_matches;
+
     use super::*;
     use crate::protocol::expiry::takeover_delay;
     use crate::protocol::testing::{
@@ -735,7 +737,7 @@ mod tests {
     fn broken_holder_keeps_others_out_and_can_release_but_not_renew() {
         let record = break_lease(&held_by(1), &[break_of(1)], |_| false, NOW.wall);
 
-        assert!(matches!(decide(Some(&record), &params(2)), AcquireDecision::BusyUntil(_)));
+        assert_matches!(decide(Some(&record), &params(2)), AcquireDecision::BusyUntil(_));
         assert_eq!(renewal(&record, own(1)), Err(broken()));
         assert_eq!(released(&record, 1).history_entry(id(1)).unwrap().ended, EndReason::Broken);
     }

@@ -142,7 +142,7 @@ mod tests {
     use crate::protocol::testing::{NOW, TTL, acquired, decide_after, id, intent, own, wall};
     use crate::record::{Kind, Payload};
 
-    const HOUR: Duration = Duration::from_secs(3600);
+    const HOUR: Duration = Duration::from_hours(1);
     const MARGIN: Duration = Duration::from_secs(3);
 
     fn completion(retention: Option<Duration>) -> Completion {

@@ -250,7 +250,7 @@ mod tests {
     use crate::record::{OnceResult, Payload, StoredResult};
     use crate::types::holder::Owner;
 
-    const HOUR: Duration = Duration::from_secs(3600);
+    const HOUR: Duration = Duration::from_hours(1);
     const MARGIN: Duration = Duration::from_secs(3);
     const STEP: Duration = Duration::from_millis(1);
     const USUAL: Rules = Rules { older_than: HOUR, payloads: false, crashes: false };

@@ -27,11 +27,11 @@ pub(super) const MAX_RESULT_BYTES: usize = 64 * 1024;
 /// The minimum TTL of a lease.
 pub const MIN_TTL: Duration = Duration::from_secs(1);
 /// The maximum TTL of a lease.
-pub const MAX_TTL: Duration = Duration::from_secs(24 * 60 * 60);
+pub const MAX_TTL: Duration = Duration::from_hours(24);
 /// The minimum retention of a result.
 pub const MIN_RETENTION: Duration = Duration::from_secs(1);
 /// The maximum retention of a result that isn't kept forever: 100 years.
-pub const MAX_RETENTION: Duration = Duration::from_secs(36_525 * 24 * 60 * 60);
+pub const MAX_RETENTION: Duration = Duration::from_hours(36_525 * 24);
 
 /// The range of fencing tokens, as shown in error messages.
 pub(super) const TOKEN_RANGE: &str = "0 to 2^52";

@@ -61,7 +61,7 @@ fn end_of_last_line(bytes: &[u8]) -> usize {
 /// a byte order mark.
 fn is_json(content: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(content) else { return false };
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = text.trim_prefix('\u{feff}');
     if has_only_objects_and_arrays(text) {
         return true;
     }

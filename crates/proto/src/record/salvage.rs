@@ -50,7 +50,7 @@ fn values<'a>(text: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<
 fn token_at(rest: &str) -> Option<FencingToken> {
     // Require a non-digit after the digits. A value at the very end of the text may have been
     // truncated, and would parse as a much smaller token.
-    let rest = rest.strip_prefix('"').unwrap_or(rest);
+    let rest = rest.trim_prefix('"');
     let (digits, _) = rest.split_once(|next: char| !next.is_ascii_digit())?;
     digits.parse().ok()
 }

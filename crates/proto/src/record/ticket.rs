@@ -74,7 +74,7 @@ impl Ticket {
             Mode::Exclusive => 'x',
             Mode::Shared => 's',
         };
-        let pid = owner.pid.map(|pid| pid.to_string()).unwrap_or_default();
+        let pid = owner.pid.map_or_default(|pid| pid.to_string());
         let time = Self::names_from(since);
         let start = format!("{time}={id}={}={letter}{permits}={pid}", ttl.as_millis());
 

@@ -250,7 +250,7 @@ impl Error {
 
     /// Returns the hint as `Display` appends it, or an empty string if there is none.
     fn hint_suffix(&self) -> String {
-        self.hint().map(|hint| format!(" (hint: {hint})")).unwrap_or_default()
+        self.hint().map_or_default(|hint| format!(" (hint: {hint})"))
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests the claim that goes out with a success: whatever happens next, it costs its item no attempt.
 
+use std::assert_matches;
+
 use leaselock::LockOptions;
 use leaselock::each::{Batch, Claim};
 use leaselock_test_support::bucket::Verb;
@@ -142,7 +144,7 @@ async fn call_that_is_dropped_at_any_moment_charges_only_an_item_that_has_begun(
         let begun = begun.take();
         for item in items.iter().filter(|item| !begun.contains(*item)) {
             let (state, attempts) = state_of(&fleet, item).await;
-            assert!(matches!(state, LockState::Absent | LockState::Free), "{half_trips}: {item}");
+            assert_matches!(state, LockState::Absent | LockState::Free, "{half_trips}: {item}");
             assert_eq!(attempts, 0, "{half_trips}: {item}");
             has_released_a_claim |= state == LockState::Free && item != "f0000";
         }

@@ -5,7 +5,7 @@ use leaselock::each::Items;
 
 use super::*;
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 fn failed_items(batch: &BatchInfo) -> Vec<String> {
     batch.failures.iter().map(|it| format!("{}: {}", it.item, it.reason)).collect()

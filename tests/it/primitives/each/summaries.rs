@@ -1,6 +1,8 @@
 //! Tests the summaries that a call writes at its end, and what `inspect` and `ls` may skip because
 //! of a summary or a record's age (hazard H80).
 
+use std::assert_matches;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::TryStreamExt;
@@ -166,7 +168,7 @@ async fn item_that_is_forgotten_before_the_last_listing_runs_again(test_store: T
 
     let store = test_store.open().await;
     let all: Vec<_> = skim(&store, "job/", None).try_collect().await.expect("lists");
-    assert!(matches!(all[0], Skimmed::Unread { done: 1..120, .. }), "{:?}", all[0]);
+    assert_matches!(all[0], Skimmed::Unread { done: 1..120, .. });
 
     let ran = RefCell::new(Vec::new());
     let each = store.each("job");

@@ -1,5 +1,6 @@
 //! Tests how `status` reports the locks that block a job, long holds and missing leaders.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -16,7 +17,7 @@ use super::hosts::{new_job, new_process, time, world_at};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 const START: &str = "2026-10-01T00:00:05Z";
 
 async fn start_job(world: &World) -> Run {
@@ -84,7 +85,7 @@ async fn requests(world: &World, ask: impl FnOnce(StatusQuery) -> StatusQuery) -
     let log = Arc::clone(&sent);
     observer.connection.on_request(move |request| {
         let verb = if request.verb == Verb::List { "list" } else { "read" };
-        assert!(matches!(request.verb, Verb::Get | Verb::List), "status only reads");
+        assert_matches!(request.verb, Verb::Get | Verb::List, "status only reads");
         log.lock().expect("no panic").push(format!("{verb} {}", request.key));
         RequestOutcome::Plain
     });

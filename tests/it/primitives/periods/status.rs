@@ -1,5 +1,6 @@
 //! Tests how `status` judges scheduled jobs, and which records it reads to do so.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use object_store::ObjectStoreExt;
 use super::hosts::{new_job, new_process, pass_until, process_ahead, time, time_of, world_at};
 
 const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 async fn start(job: &Once) -> Run {
     match job.start().await.expect("starts") {
@@ -428,7 +429,7 @@ async fn only_jobs_are_read_and_one_bad_record_hides_none() {
     let (observer, keys) = (new_process(&world).await, Arc::new(Mutex::new(Vec::new())));
     let read = Arc::clone(&keys);
     observer.connection.on_request(move |request| {
-        assert!(matches!(request.verb, Verb::Get | Verb::List), "status only reads");
+        assert_matches!(request.verb, Verb::Get | Verb::List, "status only reads");
         assert!(
             request.verb == Verb::Get || request.key.as_ref().starts_with("=jobs"),
             "{request:?}"

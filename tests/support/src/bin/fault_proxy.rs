@@ -115,7 +115,7 @@ fn options() -> Result<Option<Options>, String> {
         }
         _ => return Err("--role needs --profile and --prefix".into()),
     };
-    let mut profile = cloud.map(Cloud::profile).unwrap_or_default();
+    let mut profile = cloud.map_or_default(Cloud::profile);
     if has_exact_dates {
         profile.dates = None;
     }

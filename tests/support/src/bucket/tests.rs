@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::sync::Mutex;
 
 use futures::FutureExt;
@@ -18,7 +19,7 @@ async fn counts_requests_by_kind() {
     let path = Path::from("a");
     let put = store.put_opts(&path, "1".into(), create()).await.expect("a new key");
     let again = store.put_opts(&path, "1".into(), create()).await;
-    assert!(matches!(again, Err(Error::AlreadyExists { .. })));
+    assert_matches!(again, Err(Error::AlreadyExists { .. }));
     let e_tag = put.e_tag.clone();
     let version = UpdateVersion { e_tag: put.e_tag, version: put.version };
     let update = PutOptions::from(PutMode::Update(version));
@@ -30,7 +31,7 @@ async fn counts_requests_by_kind() {
     assert_ne!(meta.e_tag, put.e_tag);
     let options = GetOptions { if_none_match: meta.e_tag, ..Default::default() };
     let unchanged = store.get_opts(&path, options).await;
-    assert!(matches!(unchanged, Err(Error::NotModified { .. })));
+    assert_matches!(unchanged, Err(Error::NotModified { .. }));
     assert_eq!(store.list(None).count().await, 2);
     let before = store.counts();
     store.delete(&path).await.expect("the key");
@@ -211,7 +212,7 @@ async fn only_changes_use_up_the_limit_of_an_object() {
     store.delete(&path).await.expect("is absent");
     store.put_opts(&path, "1".into(), create()).await.expect("a new key");
     let refused = store.put_opts(&path, "1".into(), create()).await;
-    assert!(matches!(refused, Err(Error::AlreadyExists { .. })));
+    assert_matches!(refused, Err(Error::AlreadyExists { .. }));
     store.put(&path, "2".into()).await.expect("one write may come early");
 
     let throttled = store.connect().delete(&path).await.expect_err("is too early");
@@ -305,7 +306,7 @@ async fn generation_tells_equal_bodies_apart() {
     let second: UpdateVersion = update().await.expect("the current version").into();
 
     assert_eq!(first.e_tag, second.e_tag);
-    assert!(matches!(update().await, Err(Error::Precondition { .. })));
+    assert_matches!(update().await, Err(Error::Precondition { .. }));
     assert!(store.delete_if(&path, &first).await.is_err());
     store.delete_if(&path, &second).await.expect("the current version");
 }

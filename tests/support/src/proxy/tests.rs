@@ -343,7 +343,7 @@ async fn store_gets_latency_and_limits_and_other_processes_get_the_counts() {
     let proxy = FaultProxy::start(addr);
     let latency = Duration::from_millis(20);
     proxy.answer_after(latency);
-    proxy.limit(Limits { write_interval: Duration::from_secs(3600), ..Limits::S3 });
+    proxy.limit(Limits { write_interval: Duration::from_hours(1), ..Limits::S3 });
     let mut client = Client::new(&proxy).await;
 
     let began = now();

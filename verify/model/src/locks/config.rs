@@ -24,7 +24,7 @@ pub(super) const SLOW_RATE: u32 = 940_000;
 pub(super) const FAST_RATE: u32 = 1_060_000;
 /// An unlimited budget.
 pub(super) const ANY: u8 = u8::MAX;
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 /// What every boot clock reads before the first tick.
 pub(super) const BOOTED: BootTime = BootTime::new(HOUR);
 const START: WallTime = WallTime::from_micros(1_795_000_000_000_000);

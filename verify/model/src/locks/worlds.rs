@@ -42,7 +42,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// Half of [`TICK`], for renewals and hand-offs in the middle of a lease.
 const FINE_TICK: Duration = Duration::from_millis(4_750);
 /// A tick long enough for an untouched record to become eligible for pruning.
-const AGES_ALL: Duration = Duration::from_secs(70 * 60);
+const AGES_ALL: Duration = Duration::from_mins(70);
 /// The margin of error in a cloud store's Last-Modified times.
 const STORE_MARGIN: Option<Duration> = Some(Duration::from_secs(3));
 
@@ -890,7 +890,7 @@ fn quorums() -> Vec<Row> {
 fn pruning() -> Vec<Row> {
     let short = Config { tick: AGES_ALL, store_clock: STORE_MARGIN, ..POLLING };
     // These leases outlast all ticks, so a holder is still working when its record becomes old.
-    let long = Config { ttl: Duration::from_secs(12 * 3600), ..short };
+    let long = Config { ttl: Duration::from_hours(12), ..short };
     let returning = Config { processes: &[SLOW, FAST_TWICE], ..long };
     // The third process has never seen the second one's tokens.
     let tries = Config { processes: &[SLOW_TRY, FAST_TRY, FAST_TRY], ..short };

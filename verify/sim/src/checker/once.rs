@@ -222,7 +222,7 @@ impl Checker {
             });
         }
 
-        let result = done.result.value().map(Payload::to_json).unwrap_or_default();
+        let result = done.result.value().map_or_default(Payload::to_json);
         let period = write.after.period.as_ref().map(|period| period.start);
         let work = &self.locks[write.lock].work;
         let run_id = work.succeeded.get(&result).copied();

@@ -28,7 +28,7 @@ const DATE_ERROR: Duration = Duration::from_secs(4);
 
 /// How far apart a host's clock and the store's may be, even if they fall in different periods.
 fn tolerance(period: Duration) -> Duration {
-    (period / 2).clamp(Duration::from_secs(5), Duration::from_secs(300))
+    (period / 2).clamp(Duration::from_secs(5), Duration::from_mins(5))
 }
 
 /// How long before a period starts a call may arrive and still count as being for that period.

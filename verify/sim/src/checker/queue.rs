@@ -85,7 +85,7 @@ impl Checker {
             is_given_up: false,
             is_open: lease.is_some(),
             lease: lease.cloned(),
-            ttl: lease.map(|lease| lease.ttl).unwrap_or_default(),
+            ttl: lease.map_or_default(|lease| lease.ttl),
             renewed: now,
             last_renewal: Renewal { sent: writer.sent, applied: now },
             named: false,

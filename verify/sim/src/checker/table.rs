@@ -119,7 +119,5 @@ impl Checker {
 /// invalid.
 fn rows(content: &Bytes) -> Option<Vec<Row>> {
     let text = std::str::from_utf8(content).ok()?;
-    text.split_whitespace()
-        .map(|row| row.strip_prefix('[')?.strip_suffix(']')?.parse().ok())
-        .collect()
+    text.split_whitespace().map(|row| row.strip_circumfix('[', ']')?.parse().ok()).collect()
 }

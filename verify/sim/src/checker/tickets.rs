@@ -75,7 +75,7 @@ impl Checker {
         let Writer { process, operator, sent, .. } = writer;
         let Some(tracked) = self.tickets.all.get_mut(&ticket) else { return };
         let is_open = !record.holders.is_empty();
-        let ttl = record.holders.first().map(|lease| lease.ttl).unwrap_or_default();
+        let ttl = record.holders.first().map_or_default(|lease| lease.ttl);
         let (was_open, owner) = (std::mem::replace(&mut tracked.is_open, is_open), tracked.process);
         let (named, deleted) = (tracked.named, std::mem::take(&mut tracked.deleted));
         tracked.ttl = tracked.ttl.max(ttl);

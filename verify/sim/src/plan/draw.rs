@@ -41,7 +41,7 @@ impl Plan {
         let store = store(&mut rng, &rates);
         let latency = latency(&mut rng, ttl);
         let ttls = if seconds < 10 { 9 } else { 5 };
-        let length = (ttl * ttls).clamp(Duration::from_secs(11), Duration::from_secs(180));
+        let length = (ttl * ttls).clamp(Duration::from_secs(11), Duration::from_mins(3));
         let habits = habits(&mut rng, ttl);
         let mut plan = Self {
             seed,
@@ -252,7 +252,7 @@ fn processes(rng: &mut SmallRng, rates: &Rates, ttl: Duration) -> Vec<ProcessPla
         .map(|_| ProcessPlan {
             rate: rates.one(rng),
             wall_offset: if synchronized { 0 } else { wall_offset(rng) },
-            boot: rng.between(Duration::from_secs(1), Duration::from_secs(90_000)),
+            boot: rng.between(Duration::from_secs(1), Duration::from_hours(25)),
             ttl: if rng.chance(15) { ttl * 2 } else { ttl },
             handles: if rng.chance(20) { 2 } else { 1 },
             users: if rng.chance(20) { 2 } else { 1 },
@@ -271,7 +271,7 @@ fn wall_offset(rng: &mut SmallRng) -> i64 {
         0 => 0,
         1 => rng.up_to(Duration::from_secs(10)).as_micros() as i64 - 5_000_000,
         2 => DAY,
-        _ => rng.up_to(Duration::from_secs(2 * 86_400)).as_micros() as i64 - DAY,
+        _ => rng.up_to(Duration::from_hours(2 * 24)).as_micros() as i64 - DAY,
     }
 }
 

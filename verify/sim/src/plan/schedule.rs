@@ -301,7 +301,7 @@ fn process_fault(plan: &Plan, process: usize, rng: &mut SmallRng) -> FaultKind {
 }
 
 fn jump(plan: &Plan, rng: &mut SmallRng) -> i64 {
-    let far = Duration::from_secs(86_400);
+    let far = Duration::from_hours(24);
     let limit = rng.one_of(&[plan.ttl / 2, plan.ttl * 2, far]);
     let by = rng.up_to(limit).as_micros() as i64;
     if rng.chance(50) { by } else { -by }

@@ -158,7 +158,7 @@ impl ObjectStore for SimStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (store, prefix) = (self.clone(), prefix.map(ToString::to_string).unwrap_or_default());
+        let (store, prefix) = (self.clone(), prefix.map_or_default(ToString::to_string));
         let history = History::below(&prefix, &self.world);
         stream::once(async move {
             match store.request(Operation::List { prefix }).await? {

@@ -135,7 +135,7 @@ impl User {
             Some(Ok(Start::Run(run))) => return Some(self.begin_work(call, run)),
             Some(Ok(Start::Done(done))) => {
                 let token = done.token.get();
-                let result = done.result.map(|result| result.to_json()).unwrap_or_default();
+                let result = done.result.map_or_default(|result| result.to_json());
                 self.with_world(|world| world.reported_done(call, token, &result));
                 Outcome::Done
             }

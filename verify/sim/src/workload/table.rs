@@ -38,7 +38,7 @@ impl User {
 
     async fn add_row(&mut self, claimed: &mut Claimed) {
         let row = self.with_world(|world| world.checker.new_row());
-        let mut content = claimed.bytes().map(|old| old.to_vec()).unwrap_or_default();
+        let mut content = claimed.bytes().map_or_default(|old| old.to_vec());
         content.extend(format!("[{row}]\n").into_bytes());
         let limit = self.rng.up_to(self.plan.round_trip());
         let clock = self.clock.clone();

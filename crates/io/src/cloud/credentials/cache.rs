@@ -31,14 +31,14 @@ use crate::secrets::redact;
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long before expiry we refresh credentials, so that the old ones can cover an outage of the
 /// source.
-const EXPIRY_MARGIN: Duration = Duration::from_secs(5 * 60);
+const EXPIRY_MARGIN: Duration = Duration::from_mins(5);
 /// How often to reread credentials that never expire, since login tools may replace them. A shorter
 /// interval would notice that sooner, but would run a `credential_process` more often.
-const REREAD_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const REREAD_INTERVAL: Duration = Duration::from_mins(10);
 /// How long we assume that credentials with a hidden expiry are valid. `object_store`'s providers
 /// refresh theirs four or five minutes before they expire. If credentials expire sooner than
 /// assumed, the store rejects them, which triggers a new fetch.
-const ASSUMED_VALIDITY: Duration = Duration::from_secs(4 * 60);
+const ASSUMED_VALIDITY: Duration = Duration::from_mins(4);
 /// The minimum pause after a successful fetch, and the maximum pause after a failed one.
 const PAUSE: Duration = Duration::from_secs(5);
 /// The initial backoff during an outage of the source. Doubles with each failure, up to [`PAUSE`].

@@ -457,6 +457,8 @@ fn is_local(host: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use futures::FutureExt;
     use futures::future::BoxFuture;
     use object_store::client::HttpRequestBody;
@@ -504,9 +506,9 @@ mod tests {
         let at = |seconds| BootTime::new(Duration::from_secs(seconds));
         let mut observed = Observations::default();
 
-        assert!(matches!(observed.on_azure_404(at(100)), Outcome::PossibleUpdate));
-        assert!(matches!(observed.on_azure_404(at(123)), Outcome::PossibleUpdate));
-        assert!(matches!(observed.on_azure_404(at(124)), Outcome::Final));
+        assert_matches!(observed.on_azure_404(at(100)), Outcome::PossibleUpdate);
+        assert_matches!(observed.on_azure_404(at(123)), Outcome::PossibleUpdate);
+        assert_matches!(observed.on_azure_404(at(124)), Outcome::Final);
     }
 
     #[test]

@@ -292,7 +292,7 @@ impl Source<GcpCredential> for MetadataService {
 fn grant_for(url: &str, delegates: &[String]) -> Option<ServiceAccountImpersonationGrant> {
     const ACCOUNTS: &str = "projects/-/serviceAccounts/";
     let name = url.strip_prefix("https://iamcredentials.googleapis.com/v1/")?;
-    let account = name.strip_prefix(ACCOUNTS)?.strip_suffix(":generateAccessToken")?;
+    let account = name.strip_circumfix(ACCOUNTS, ":generateAccessToken")?;
     let delegates = delegates.iter().map(|name| name.trim_start_matches(ACCOUNTS));
     Some(ServiceAccountImpersonationGrant::new(account, [SCOPE]).with_delegates(delegates))
 }

@@ -379,7 +379,7 @@ impl ObservingClient {
         // immediately instead of retrying.
         let proxy = self.connections.proxy_for(uri).unwrap_or_default();
         NoConnection {
-            store: uri.authority().map(|store| without_user(store.as_str())).unwrap_or_default(),
+            store: uri.authority().map_or_default(|store| without_user(store.as_str())),
             proxy: proxy.as_deref().map(without_user),
             responded_before: self.has_responded.load(Ordering::Relaxed),
             source: error.into(),

@@ -94,7 +94,7 @@ impl WaitEstimate {
             }
         };
 
-        let holds = record.map(|record| hold_times(record.recent_history())).unwrap_or_default();
+        let holds = record.map_or_default(|record| hold_times(record.recent_history()));
         Self {
             ahead: ahead.len() as u32,
             turns_ahead: semaphore.map_or(writers, |record| permits / record.limit),

@@ -504,6 +504,8 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::machine::testing::{START, TTL, TestEnv, found, later, token, unavailable};
     use crate::protocol::testing::{admitted, listed, without_first_holder, writer};
@@ -524,7 +526,7 @@ mod tests {
     fn list(queue: &mut Queue, tickets: &[Ticket], outbox: &mut Outbox) {
         let snapshot = snapshot_of(free());
         queue.list(&snapshot, TTL, outbox, &mut Context::new(START, &mut TestEnv::new()));
-        assert!(matches!(outbox.pop_background_action(), Some(Action::ListTickets { .. })));
+        assert_matches!(outbox.pop_background_action(), Some(Action::ListTickets { .. }));
         queue.on_listed(listed(tickets), &snapshot, START.boot);
     }
 
@@ -671,6 +673,6 @@ mod tests {
 
         queue.remove_dead(&snapshot_of(without_first_holder(&held)), TTL, &mut outbox);
         let action = outbox.pop_background_action();
-        assert!(matches!(action, Some(Action::RemoveTickets(dead, _)) if dead == [writer(1)]));
+        assert_matches!(action, Some(Action::RemoveTickets(dead, _)) if dead == [writer(1)]);
     }
 }

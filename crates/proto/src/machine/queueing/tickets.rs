@@ -257,6 +257,8 @@ fn answer(releases: &mut Vec<OpId>, outcome: &ReleaseOutcome, outbox: &mut Outbo
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::machine::io::Event;
     use crate::machine::testing::{START, TTL, TestEnv, later, token};
@@ -295,7 +297,7 @@ mod tests {
         tickets.on_lease_ended(ticket.id, TicketEnd::Released(release));
 
         assert!(tickets.close_unused(|_| true, &mut outbox).is_empty());
-        assert!(matches!(outbox.take_events()[..], [Event::Reply(op, Ok(_))] if op == release));
+        assert_matches!(outbox.take_events()[..], [Event::Reply(op, Ok(_))] if op == release);
     }
 
     #[test]

@@ -381,7 +381,7 @@ mod tests {
 
     #[test]
     fn place_in_the_queue_is_corrected_if_our_clock_is_wrong() {
-        let hour = Duration::from_secs(3600);
+        let hour = Duration::from_hours(1);
         for at_store in [START.wall, START.wall.plus(hour), START.wall.minus(hour)] {
             let mut snapshot = polled_after(Duration::ZERO);
             let mut env = TestEnv::new();

@@ -156,6 +156,8 @@ impl HandoffBatch {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::protocol::testing::token;
 
@@ -192,7 +194,7 @@ mod tests {
         assert_eq!(batch.reservation_size(), 64);
         for (handed, reserved) in [(100, 400), (70_000, 1 << 16)] {
             while batch.handoffs < handed {
-                assert!(matches!(batch.advance(START), HandoffDecision::HandOff(_)));
+                assert_matches!(batch.advance(START), HandoffDecision::HandOff(_));
             }
             assert_eq!(batch.reservation_size(), reserved);
         }
@@ -220,13 +222,13 @@ mod tests {
         let mut alone = batch(10_000);
         let early = START.plus(MIN_BATCH_TIME - Duration::from_nanos(1));
         for _ in 0..5_000 {
-            assert!(matches!(alone.advance(early), HandoffDecision::HandOff(_)));
+            assert_matches!(alone.advance(early), HandoffDecision::HandOff(_));
         }
         assert_eq!(alone.advance(START.plus(MIN_BATCH_TIME)), HandoffDecision::Release);
         let mut contested = batch(10_000);
         contested.on_tokens_reserved(token(0), true);
         for _ in 0..MAX_CONTESTED_HANDOFFS {
-            assert!(matches!(contested.advance(early), HandoffDecision::HandOff(_)));
+            assert_matches!(contested.advance(early), HandoffDecision::HandOff(_));
         }
         assert_eq!(contested.advance(early), HandoffDecision::Release);
     }

@@ -133,6 +133,7 @@ pub fn without_expired(current: &Record, evidence: &Evidence<'_>) -> Option<(Rec
 }
 
 /// Whether a holder's entry may be removed.
+#[derive(Debug)]
 enum HolderLiveness {
     /// Not yet. It expires at this time unless the entry or its ticket is renewed.
     AliveUntil(BootTime),
@@ -184,6 +185,8 @@ pub(crate) fn reason_for_closing(entry: &HolderEntry) -> EndReason {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::protocol::expiry::{StoreTime, TicketStatuses, takeover_delay};
     use crate::protocol::lock::{AcquireDecision, AcquireParams, acquire, resize};
@@ -272,7 +275,7 @@ mod tests {
             holder_liveness(entry, &Evidence { store, tickets, ..evidence.clone() })
         });
 
-        assert!(matches!(liveness, HolderLiveness::AliveUntil(until) if until == SOON));
+        assert_matches!(liveness, HolderLiveness::AliveUntil(until) if until == SOON);
     }
 
     #[test]
@@ -336,7 +339,7 @@ mod tests {
         let mut record = resize(&semaphore(3, 3), 1);
         record.encode().expect("is a record");
         for number in 0..3 {
-            assert!(matches!(decide(&record, 9, shared(1, 1)), AcquireDecision::BusyUntil(_)));
+            assert_matches!(decide(&record, 9, shared(1, 1)), AcquireDecision::BusyUntil(_));
             record = released(&record, number);
         }
         assert_eq!(acquired(decide(&record, 9, shared(1, 1))).permits_held(), 1);

@@ -506,7 +506,7 @@ mod tests {
 
     #[test]
     fn only_the_ticket_of_an_exclusive_waiter_has_a_limited_ttl() {
-        let hour = Duration::from_secs(3600);
+        let hour = Duration::from_hours(1);
         assert_eq!(ticket_ttl(Mode::Exclusive, TTL), TTL);
         assert_eq!(ticket_ttl(Mode::Exclusive, hour), Ticket::MAX_WAITING_TTL);
         assert_eq!(ticket_ttl(Mode::Shared, hour), hour);

@@ -291,6 +291,8 @@ pub fn is_result_expired(done: &OnceResult, store: Option<StoreTime>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::protocol::testing::{TTL, id, token, wall};
     use crate::record::Kind;
@@ -387,7 +389,7 @@ mod tests {
     fn successor_does_not_inherit_the_age_of_its_predecessor() {
         let (mut record, seen) = seen_at(Duration::ZERO);
         record.holders[0].id = id(2);
-        assert!(matches!(expiry(&record, &seen, at(WAIT)), Expiry::AliveUntil(_)));
+        assert_matches!(expiry(&record, &seen, at(WAIT)), Expiry::AliveUntil(_));
     }
 
     #[test]

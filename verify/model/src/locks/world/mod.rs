@@ -75,7 +75,7 @@ impl World {
         let lease_config = Arc::clone(
             lease_config.or_insert_with(|| self.config.lease_config(at.process, self.config.ttl)),
         );
-        let node = state.node(at).map(|node| Node::clone(node)).unwrap_or_default();
+        let node = state.node(at).map_or_default(|node| Node::clone(node));
         let (config, judge, outputs) = (&self.config, self.judge(state, at.process), Vec::new());
         let (node, outputs) =
             Driver { config, circumstances, judge, lease_config, input, node, outputs }.run();

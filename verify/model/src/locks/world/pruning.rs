@@ -31,7 +31,7 @@ use crate::locks::terms::mutant::Mutant;
 use crate::locks::world::World;
 
 /// The most aggressive rules that the pruning options allow.
-const RULES: Rules = Rules { older_than: Duration::from_secs(3600), payloads: true, crashes: true };
+const RULES: Rules = Rules { older_than: Duration::from_hours(1), payloads: true, crashes: true };
 
 impl World {
     /// Creates a free record whose counter is several ticks ahead of the store's clock. A quorum

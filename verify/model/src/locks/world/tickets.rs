@@ -36,7 +36,7 @@ use crate::locks::terms::mutant::Mutant;
 use crate::locks::world::World;
 
 /// Longer than any path, so that the bystanders never need to renew.
-const BYSTANDERS_TTL: Duration = Duration::from_secs(3600);
+const BYSTANDERS_TTL: Duration = Duration::from_hours(1);
 
 // Operations by a ticket's owner.
 impl World {

@@ -72,12 +72,12 @@ impl Tickets {
 
     /// Returns the ticket's last renewal, even if the ticket has since ended.
     pub(crate) fn last_renewal(&self, ticket: HolderId) -> Renewal {
-        self.all.get(&ticket).map(|tracked| tracked.last_renewal).unwrap_or_default()
+        self.all.get(&ticket).map_or_default(|tracked| tracked.last_renewal)
     }
 
     /// Returns the longest TTL that the ticket was opened or renewed with.
     pub(crate) fn ttl(&self, ticket: HolderId) -> Duration {
-        self.all.get(&ticket).map(|tracked| tracked.ttl).unwrap_or_default()
+        self.all.get(&ticket).map_or_default(|tracked| tracked.ttl)
     }
 
     pub(crate) fn note_marks(&mut self, writer: Writer, record: &Record) {
