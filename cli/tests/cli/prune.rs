@@ -288,6 +288,16 @@ fn run_that_cannot_tell_the_age_of_records_says_so_and_is_78() {
 }
 
 #[test]
+#[ignore = "needs an emulator and the feature test-clock"]
+fn failed_request_for_the_time_is_an_outage_and_not_a_wrong_date() {
+    let store = OldStore::with_locks(Backend::Ministack, &["a", "b"]);
+    store.inject(|request| request.path.contains("/time-").then_some(Fault::CloseBefore));
+
+    assert_code(&finish(&mut store.prune(&[])), 69);
+    assert_eq!(store.locks(), ["a", "b"]);
+}
+
+#[test]
 fn short_age_and_unknown_options_are_64() {
     let sandbox = Sandbox::new();
     for option in ["--older-than=59m", "--also=results", "--force"] {

@@ -147,7 +147,7 @@ impl Pruner {
         read: &Read,
     ) -> Result<Option<KeptReason>> {
         let store = self.store();
-        let time = self.times_of(read).await;
+        let time = self.times_of(read).await?;
         let mut tickets = TicketStatuses::new();
         let mut expired = Vec::new();
         let rules = self.rules_for(key);
@@ -268,17 +268,14 @@ impl Pruner {
         // A ticket's payload and history are of no use once it has ended, so don't keep it for
         // them.
         let rules = Rules { payloads: true, crashes: true, ..self.rules };
-        let stays = match decide(
-            record,
-            self.times_of(&found.read).await,
-            &TicketStatuses::new(),
-            &rules,
-        ) {
-            Verdict::Delete => None,
-            Verdict::Keep(reason) => Some(reason),
-            // A valid ticket never depends on another ticket.
-            Verdict::NeedsTickets(_) => Some(KeptReason::Unreadable),
-        };
+        let stays =
+            match decide(record, self.times_of(&found.read).await?, &TicketStatuses::new(), &rules)
+            {
+                Verdict::Delete => None,
+                Verdict::Keep(reason) => Some(reason),
+                // A valid ticket never depends on another ticket.
+                Verdict::NeedsTickets(_) => Some(KeptReason::Unreadable),
+            };
         Ok(match (record.holders.first(), stays) {
             (None, stays) => TicketState::Ended { status: ticket::how_ended(Some(record)), stays },
             (Some(owner), None) => TicketState::Expired(owner.ttl),
@@ -379,7 +376,7 @@ impl Pruner {
         let Some(found) = self.store().read_candidate(&listed.location).await? else {
             return Ok(Some(KeptReason::Recent));
         };
-        Ok(match self.times_of(&found.read).await {
+        Ok(match self.times_of(&found.read).await? {
             Some(time) if time.is_older_than(age) => None,
             Some(_) => Some(KeptReason::Recent),
             None => Some(KeptReason::NoTime),
@@ -387,35 +384,38 @@ impl Pruner {
     }
 
     /// Returns the object's last-modified time and the store's current time, if both are available.
-    async fn times_of(&self, read: &Read) -> Option<StoreTime> {
+    async fn times_of(&self, read: &Read) -> Result<Option<StoreTime>> {
         let store = self.store();
-        let last_modified = read.last_modified?;
+        let Some(last_modified) = read.last_modified else { return Ok(None) };
         let bounds = match read.now {
-            Some(bounds) if bounds.is_confirmed => bounds,
+            Some(bounds) if bounds.is_confirmed => Some(bounds),
             // The store's dates are missing or contradict each other.
-            None if store.time().is_in_responses() => return None,
+            None if store.time().is_in_responses() => None,
             unconfirmed => self.fetch_time(unconfirmed).await?,
         };
 
         let now = store.clock.now();
-        Some(StoreTime {
+        Ok(bounds.map(|bounds| StoreTime {
             at_least: bounds.at_least,
             at: bounds.at,
             wall: now.wall.minus(now.boot.since(bounds.at)),
             last_modified,
             margin: store.time().margin(),
-        })
+        }))
     }
 
     /// Returns the current time of a store whose responses have no confirmed dates, extrapolating
     /// from the cached time when possible.
-    async fn fetch_time(&self, unconfirmed: Option<StoreTimeBounds>) -> Option<StoreTimeBounds> {
+    async fn fetch_time(
+        &self,
+        unconfirmed: Option<StoreTimeBounds>,
+    ) -> Result<Option<StoreTimeBounds>> {
         let store = self.store();
         let mut known = self.store_time.lock().await;
         if let Some(now) = known.and_then(|known| known.extrapolate_to(store.clock.now().boot)) {
-            return Some(now);
+            return Ok(Some(now));
         }
-        *known = store.time().fetch(unconfirmed, DEFAULT_REQUEST_TIMEOUT).await;
-        *known
+        *known = store.time().try_fetch(unconfirmed, DEFAULT_REQUEST_TIMEOUT).await?;
+        Ok(*known)
     }
 }

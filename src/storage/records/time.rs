@@ -56,10 +56,19 @@ impl StoreTime<'_> {
         from_response: Option<StoreTimeBounds>,
         timeout: Duration,
     ) -> Option<StoreTimeBounds> {
+        self.try_fetch(from_response, timeout).await.ok()?
+    }
+
+    /// Like [`fetch`](Self::fetch), but fails if the requests that confirm `from_response` do.
+    pub(crate) async fn try_fetch(
+        self,
+        from_response: Option<StoreTimeBounds>,
+        timeout: Duration,
+    ) -> Result<Option<StoreTimeBounds>> {
         match from_response {
-            Some(time) if time.is_confirmed => Some(time),
+            Some(time) if time.is_confirmed => Ok(Some(time)),
             Some(_) => self.store_clock.fetch_by_probe(self.transport, timeout).await,
-            None => self.store_clock.fetch(self.transport, timeout).await,
+            None => Ok(self.store_clock.fetch(self.transport, timeout).await),
         }
     }
 

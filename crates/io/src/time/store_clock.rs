@@ -81,7 +81,7 @@ impl StoreClock {
         let (date, max_lag) = match transport.backend() {
             // The caller already has the date from its own response, if it was trustworthy.
             Backend::Cloud { .. } => return None,
-            Backend::Custom => return self.fetch_by_probe(transport, timeout).await,
+            Backend::Custom => return self.fetch_by_probe(transport, timeout).await.ok()?,
             Backend::Memory => (asked.wall, WALL_TICK),
             Backend::Directory(directory) => {
                 // Get the lag after the date, because only a date reveals whether this file system
@@ -100,29 +100,31 @@ impl StoreClock {
 
     /// Fetches the store's time from the `Last-Modified` of a new object.
     ///
-    /// Returns `None` if the probe fails, for example without write permission, or while we
-    /// distrust the store's dates. A contender must then watch the lease for its whole TTL.
+    /// Returns `None` while we distrust the store's dates.
+    ///
+    /// # Errors
+    /// Fails if the probe does, for example without write permission.
     pub async fn fetch_by_probe(
         &self,
         transport: &Transport,
         timeout: Duration,
-    ) -> Option<StoreTimeBounds> {
+    ) -> Result<Option<StoreTimeBounds>> {
         let asked = transport.clock().now();
 
         // Use the cached probe until it's too old to extrapolate from.
         let cached = *self.cached_probe.lock();
         if let Some(now) = cached.and_then(|cached| cached.extrapolate_to(asked.boot)) {
-            return Some(now);
+            return Ok(Some(now));
         }
 
-        let probed = Box::pin(probe(transport, timeout)).await.ok()?;
+        let probed = Box::pin(probe(transport, timeout)).await?;
         let now = self.monitor.observe(probed).then_some(probed);
 
         // Cache only if our wall clock is ahead of even the upper bound. An extrapolated time lags,
         // so on a host with an accurate clock it would only delay takeovers.
         let our_clock_is_ahead = probed.at_most < asked.wall;
         *self.cached_probe.lock() = if our_clock_is_ahead { now } else { None };
-        now
+        Ok(now)
     }
 }
 
@@ -188,7 +190,8 @@ pub async fn probe(transport: &Transport, timeout: Duration) -> Result<StoreTime
     let object = match (written, read) {
         (_, Ok(object)) => object,
         // If both failed, report the write's error. The read just found nothing as a result.
-        (Err(error), Err(_)) | (Ok(_), Err(error)) => return Err(error.into_error(&key)),
+        (Err(error), Err(_)) => return Err(error.into_error_of_unopposed_write(&key)),
+        (Ok(_), Err(error)) => return Err(error.into_error(&key)),
     };
     let written_at = last_modified(&object.meta).ok_or_else(|| {
         Error::new(ErrorKind::Unavailable, "the store does not report when an object was written")
