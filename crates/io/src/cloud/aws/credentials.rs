@@ -440,8 +440,8 @@ impl AwsSources {
 
         let sso = aws::SSOCredentialProvider::new().with_profile("default");
         last_failure::ask(&context, sso).await.map_err(|cause| {
-            let advice = "check its sso_… keys, and run `aws sso login`";
-            fault(profile, &format!("cannot use SSO ({advice}): {cause}"))
+            let advice = "unless that is an outage, check its sso_… keys and run `aws sso login`";
+            fault(profile, &format!("cannot use SSO: {cause}; {advice}"))
         })
     }
 

@@ -16,7 +16,6 @@ use crate::cloud::aws::endpoints::{self, GLOBAL_REGION};
 use crate::cloud::aws::profile::Profile;
 use crate::cloud::aws::profile_syntax::without_comment;
 use crate::cloud::settings::{Settings, without_quotes};
-use crate::secrets::values::hide;
 
 /// The default role session name, which identifies us in the service's logs.
 const SESSION_NAME: &str = "leaselock";
@@ -133,7 +132,7 @@ impl TokenService {
             (None, None) => format!("the response had status {}", response.status()),
         };
         if let AuthMethod::WebIdentity(token) = auth_method {
-            fault = hide(&[(*token).to_owned()], &fault);
+            fault = fault.replace(*token, "…");
         }
         let (host, arn) = (self.url.host_str().unwrap_or_default(), role.arn);
         let message = format!("STS at {host} returned no credentials for {arn:?}: {fault}");
