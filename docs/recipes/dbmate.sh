@@ -1,4 +1,11 @@
-# Runs a service's schema migrations, one replica at a time. Follow the rules in docs/tasks/functions.md.
+# Runs a service's schema migrations, one replica at a time. Have each replica run this, and start only if it succeeds.
+#
+# Every replica runs the command, even an old one that restarts. So use this only with a tool that records its
+# migrations in the database, never with plain SQL or a tool that syncs the schema to its model. Don't add `--once`,
+# because its recorded success would outlive a database rollback or restore.
+#
+# If a replica is stopped, a statement it already sent keeps running alongside the next replica. Make all row changes in
+# the same transaction that records the migration, or they can be applied twice.
 #
 # `CREATE INDEX CONCURRENTLY` can't run in a transaction, so make it the only statement in its migration. Don't add `IF
 # NOT EXISTS`. Stopping a replica can leave an invalid index, which the next replica would then record as done. Without

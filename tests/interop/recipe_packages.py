@@ -12,9 +12,11 @@ from checks import ROOT
 sys.path.insert(0, str(ROOT / "scripts/docs"))
 from markdown_blocks import blocks_of
 
-PAGES = ["tasks/tables.md", "tasks/functions.md"]
+PAGES = ["tasks/tables.md"]
 #: The recipes that are files in docs/recipes.
 FILES = {
+    "Airflow": ["airflow_dag.py"],
+    "Celery": ["celery_task.py"],
     "Celery beat": ["celery-beat.sh"],
     "Dagster": ["dagster_asset.py"],
     "Dask": ["dask_tasks.py"],

@@ -1,4 +1,4 @@
-"""Tests the recipes in docs/tasks/functions.md and docs/recipes with the real job runners.
+"""Tests the recipes in docs/recipes with the real job runners.
 
 Each runner also has a control: a test that modifies the recipe and must observe a duplicate run or a lost task.
 `./test job-runners` installs the programs and starts MinIO.

@@ -1,4 +1,4 @@
-"""Tests docs/recipes/dbmate.sh, and the advice on migrations in docs/tasks/functions.md, with dbmate and PostgreSQL.
+"""Tests docs/recipes/dbmate.sh, and the advice in its header, with dbmate and PostgreSQL.
 
 `./test programs` installs the programs and starts MinIO. The recipe runs with its real TTL, so the tests run in parallel
 to overlap the waits.

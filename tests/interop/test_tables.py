@@ -32,11 +32,10 @@ BEGINNING, *DELTA = [block.code for block in blocks_tested_by(__file__, "tasks/t
 MERGE, APPEND_ONCE, LOAD = (BEGINNING + code for code in DELTA)
 #: Each recipe's programs.
 RECIPES = {
-    "Airflow": [block.code for block in blocks_tested_by(__file__, "tasks/functions.md")],
     "Delta": [MERGE, code_in("delta_append.py"), APPEND_ONCE, LOAD],
     **{
         title: [code_in(name) for name in FILES[title]]
-        for title in ["DuckDB", "Iceberg", "Icechunk", "Lance", "Zarr", "polars"]
+        for title in ["Airflow", "DuckDB", "Iceberg", "Icechunk", "Lance", "Zarr", "polars"]
     },
 }
 #: Each recipe's scenes, with the indexes of the programs that each scene runs.
