@@ -29,10 +29,10 @@ from recipe_packages import FILES, code_in
 from table_scenes import Relay, Scenes
 
 BEGINNING, *DELTA = [block.code for block in blocks_tested_by(__file__, "tasks/tables.md")]
-MERGE, APPEND_ONCE, LOAD = (BEGINNING + code for code in DELTA)
+MERGE, LOAD = (BEGINNING + code for code in DELTA)
 #: Each recipe's programs.
 RECIPES = {
-    "Delta": [MERGE, code_in("delta_append.py"), APPEND_ONCE, LOAD],
+    "Delta": [MERGE, code_in("delta_append.py"), code_in("delta_append_once.py"), LOAD],
     **{
         title: [code_in(name) for name in FILES[title]]
         for title in ["Airflow", "DuckDB", "Iceberg", "Icechunk", "Lance", "Zarr", "polars"]
