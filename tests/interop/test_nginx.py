@@ -1,4 +1,4 @@
-"""Tests the CLI against a store behind a real nginx, using the `location` block from docs/operate/stores.md.
+"""Tests the CLI against a store behind a real nginx, using the `location` block in docs/recipes/nginx.conf.
 
 `./test reverse-proxy` installs nginx and starts MinIO.
 """
@@ -10,15 +10,14 @@ from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from urllib.request import urlopen
 
-from markdown_blocks import blocks_tested_by
 from stores import S3
 
-from checks import changed, expect
+from checks import ROOT, changed, expect
 from host import Host
 from shifted_clock import ShiftedClock
 from two_hosts import ENDPOINT, MINIO, TwoHosts
 
-[LOCATION] = (block.code for block in blocks_tested_by(__file__, "operate/stores.md"))
+LOCATION = (ROOT / "docs/recipes/nginx.conf").read_text()
 
 #: While the file `no-route` exists, nginx responds with its own 404. Without `always`, `add_header` skips error
 #: responses, so the store's 404 lacks the request id that its successful responses have.
