@@ -476,7 +476,7 @@ class Scenes:
         expect(self.delta_ids_after_a_late_commit(code, "late-day"), [1, 2], "a late item that replaces its rows")
 
     def load_days(self, code, table, batch, ids_by_day, after_fetch=lambda variables: None):
-        """Runs a batch from "Load a table" in this process. `after_fetch` is passed the locals of `load_orders`."""
+        """Runs a batch from delta_load.py in this process. `after_fetch` is passed the locals of `load_orders`."""
         import polars
 
         def fetch_orders(day):

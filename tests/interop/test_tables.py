@@ -28,11 +28,10 @@ from markdown_blocks import blocks_tested_by
 from recipe_packages import FILES, code_in
 from table_scenes import Relay, Scenes
 
-BEGINNING, *DELTA = [block.code for block in blocks_tested_by(__file__, "tasks/tables.md")]
-MERGE, LOAD = (BEGINNING + code for code in DELTA)
+MERGE = "".join(block.code for block in blocks_tested_by(__file__, "tasks/tables.md"))
 #: Each recipe's programs.
 RECIPES = {
-    "Delta": [MERGE, code_in("delta_append.py"), code_in("delta_append_once.py"), LOAD],
+    "Delta": [MERGE, *map(code_in, ["delta_append.py", "delta_append_once.py", "delta_load.py"])],
     **{
         title: [code_in(name) for name in FILES[title]]
         for title in ["Airflow", "DuckDB", "Iceberg", "Icechunk", "Lance", "Zarr", "polars"]
