@@ -64,7 +64,7 @@ UNDER_ONCE = textwrap.dedent("".join(re.findall(r"(?m)^#( {7}.*\n)", HEADER)))
 #: The line in `IN_PYTHON` that publishes the draft, and the replacement that the header gives for other clouds.
 COPY_ON_S3 = r"files\.call_s3\(.*"
 [COPY_ELSEWHERE] = re.findall(r"`(files\.cp_file\(.*?)`", HEADER)
-[POLICY] = [block.code for block in blocks_tested_by(__file__, "operate/clouds.md")]
+POLICY = (ROOT / "docs/recipes/fence-policy.json").read_text()
 
 ROWS = [{"id": number, "city": f"city {number}"} for number in range(1000)]
 REPORT = polars.DataFrame(ROWS).write_csv()
@@ -208,7 +208,7 @@ class TestFencedObjects(Lake):
         assert self.files.get_tags(path) == {"from": "store"}
 
     def test_permissions_for_a_second_store(self):
-        """Tests the policy in docs/operate/clouds.md, which MinIO enforces on temporary credentials."""
+        """Tests docs/recipes/fence-policy.json, which MinIO enforces on temporary credentials."""
         policy = json.loads(self.placed(POLICY))
         without_scratch = {**policy, "Statement": policy["Statement"][:-1]}
         sts = botocore.session.Session().create_client("sts", MINIO["aws_region"], endpoint_url=ENDPOINT)
