@@ -16,6 +16,8 @@ Three mechanisms work together:
    *outside* the `once`. If it were inside and its lease were lost after the charge, leaving its block would raise
    `Lost`, and the successful charge would count as failed.
 
+Adapt `charge` to your provider's requests and refusals.
+
 On AWS, attach `holder.json` from `docs/policies/` twice: for the names below `payments/`, and for those below `users/`.
 
 If you also have scheduled jobs, put payments in a separate store alongside theirs, such as `s3://my-bucket/payments`.

@@ -13,12 +13,13 @@ from conftest import PATIENCE, unix_only, url_on
 # check.sh copies `docs` next to the tests.
 DOCS = next(folder / "docs" for folder in Path(__file__).resolve().parents if (folder / "docs").is_dir())
 PAGE = (DOCS / "tasks/testing.md").read_text(encoding="utf-8")
-FOR_MINIO, FOR_AZURITE, TEST = re.findall(r"test_testing_page.py -->\n```\w+\n(.*?)```", PAGE, re.S)
+[TEST] = re.findall(r"test_testing_page.py -->\n```\w+\n(.*?)```", PAGE, re.S)
 
 
 @unix_only
-@pytest.mark.parametrize("server, setup", [("minio", FOR_MINIO), ("azurite", FOR_AZURITE)], ids=["minio", "azurite"])
-def test_page_leads_from_a_running_server_to_a_passing_test(server, setup, tmp_path):
+@pytest.mark.parametrize("server", ["minio", "azurite"])
+def test_page_leads_from_a_running_server_to_a_passing_test(server, tmp_path):
+    setup = (DOCS / f"recipes/{server}-for-tests.sh").read_text(encoding="utf-8")
     options = dict(parse_qsl(urlsplit(url_on(server, tmp_path)).query))
     endpoint = options.get("aws_endpoint") or options["azure_storage_endpoint"]
     setup = re.sub(r"127\.0\.0\.1:\d+", urlsplit(endpoint).netloc, setup)

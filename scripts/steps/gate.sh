@@ -91,7 +91,7 @@ documents() (
     scripts/docs/check_pages.py --command "$leaselock"
 )
 
-step nightly-batch "Plays the nights, the repairs and the pruning of the recurring batch in each.md" \
+step nightly-batch "Plays the nights, the repairs and the pruning of the recipe nightly-batch.sh" \
     suite=gate
 nightly-batch() {
     build

@@ -24,6 +24,7 @@ FILES = {
     "DuckDB": ["duckdb_append.py"],
     "Iceberg": ["iceberg_upsert.py"],
     "Icechunk": ["icechunk_append.py"],
+    "Lambda": ["lambda_handler.py"],
     "Lance": ["lance_upsert.py", "lance_create.py", "lance_append.py"],
     "polars": ["polars_append.py"],
     "Ray": ["ray_tasks.py"],

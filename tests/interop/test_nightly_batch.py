@@ -1,20 +1,21 @@
-"""Tests "Run a batch every night" in docs/tools/each.md over several simulated nights.
+"""Tests docs/recipes/nightly-batch.sh over several simulated nights.
 
-The page's commands run against a directory store, with a shifted clock to skip from day to day.
+The recipe's commands run against a directory store, with a shifted clock to skip from day to day.
 """
 
 import json
 import os
+import re
 import unittest
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from markdown_blocks import blocks_tested_by
 
-from checks import changed
+from checks import ROOT, changed
 from shifted_clock import ShiftedClock
 
-NIGHTLY, PRUNE = (block.code.strip() for block in blocks_tested_by(__file__, "tools/each.md"))
+HEADER, NIGHTLY = (ROOT / "docs/recipes/nightly-batch.sh").read_text().strip().split("\n\n")
+[PRUNE] = re.findall(r"leaselock prune .*", HEADER)
 
 
 class Nights(unittest.TestCase):
@@ -30,7 +31,7 @@ class Nights(unittest.TestCase):
         self.first_period = first_night.strftime("%Y-%m-%dT00:00:00+00:00")
 
     def host(self, name, work='[ ! -e "bad-$1" ]'):
-        """Creates and returns a host's working directory, containing the two programs that the page calls."""
+        """Creates and returns a host's working directory, containing the two programs that the recipe calls."""
         host = self.folder / name
         host.mkdir()
         programs = {"make-list": "seq 3; [ ! -e bad-list ]", "load.sh": f'echo "$1" >>../loaded; {work}'}

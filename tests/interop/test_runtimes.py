@@ -21,15 +21,12 @@ import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import psutil
-from markdown_blocks import blocks_tested_by
 
 from checks import LEASELOCK, ROOT, changed, expect, lines, wait_for
 from recipe_packages import code_of
 from two_hosts import ENDPOINT, MINIO, TwoHosts
 
-PAGES = ["tasks/functions.md"]
-EXAMPLES = {block.heading: block.code for block in blocks_tested_by(__file__, *PAGES)}
-EXAMPLES |= {title: code_of(title) for title in ["Dask", "Ray", "Spark", "Temporal"]}
+EXAMPLES = {title: code_of(title) for title in ["Lambda", "Dask", "Ray", "Spark", "Temporal"]}
 EXAMPLES["Durable"] = (ROOT / "docs/recipes/durable_function.py").read_text()
 
 SHOP = '''
@@ -188,7 +185,7 @@ class Function:
 
 
 class TestLambda(Runtime):
-    title, lock = "An AWS Lambda handler", "orders/load"
+    title, lock = "Lambda", "orders/load"
 
     def test_failed_work_is_an_error_and_leaves_the_lock_free(self):
         (self.folder / "broken-monday").touch()

@@ -1,0 +1,16 @@
+# Runs a batch every night, under a new prefix for each period. See docs/tools/each.md. ./make-list prints the items,
+# and ./load.sh loads one.
+#
+# A job runs on one host at a time. To have several hosts work concurrently, give each its own job name, such as
+# `nightly/web-1`, with the same schedule and prefix. Two nights can then overlap, so the work should lock what it
+# replaces, as delta_load.py does.
+#
+# Without a retention, records are kept forever. With one, `prune` reduces an old batch to one small record:
+#
+#     leaselock prune import/ --older-than 30d --also payloads,crashes
+#
+# shellcheck shell=sh disable=SC2016
+
+leaselock run --once-per @daily --timezone UTC --max-hold 8h nightly -- bash -c '
+    list=$(./make-list) &&
+    leaselock each --retention 30d "import/$LEASELOCK_PERIOD" -- ./load.sh <<<"$list"'
