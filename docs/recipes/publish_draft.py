@@ -1,6 +1,12 @@
 # Publishes report.csv on S3 through a draft. See docs/tools/fences.md. `write_report` is your work, including all its
 # reads.
 #
+# 1. Before reading anything, delete earlier holders' drafts, so they have nothing left to copy.
+# 2. Write a draft named after your token.
+# 3. Call `guard.confirm()`. `check()` isn't enough: it only reads your clock.
+# 4. Copy the draft to the fixed name in a single request, or rename it on a file system. Don't use a library's `move`,
+#    which may take several requests or delete the target first.
+#
 # If `confirm` succeeds, your draft was complete before the next holder acquired the lock, so that holder will find and
 # delete it. If your copy comes before that deletion, the next holder reads your result. Otherwise the copy fails.
 #

@@ -2,6 +2,17 @@
 
 It shows that those rules are sufficient, so it must not use leaselock or do anything that the page doesn't describe.
 "Rule N" refers to the rules on that page. A real client would also renew in the background and validate names.
+
+To test your own client, use the files in docs/vectors. Each is a JSON array, and each item's `about` describes the
+case. An item also has:
+
+- keys.json: a `prefix` and a `name`, with the resulting `key` and `queue` prefix, or with `refused` naming the invalid
+  input.
+- records.json: a `record` or `text` at a `key`, and its `meaning`: `free`, `held`, `done`, `corrupt` or `newer`. The
+  last two name the `fault`. A held item says whether its entry `expires` under rule 7, and where its `ticket` is.
+- tickets.json: a ticket's `name`, its parts, and the `entry_id` it gets if admitted with `token`. Some names are
+  `ignored` instead.
+- fingerprints.json: a `description`, the text that is `digested` for it, and the `fingerprint`.
 """
 
 import datetime

@@ -32,7 +32,7 @@ import pyarrow.parquet
 import pytest
 import s3fs
 from azure.core.pipeline.transport import AioHttpTransport
-from markdown_blocks import blocks_of, blocks_tested_by
+from markdown_blocks import blocks_of
 from slow_link import slow_link
 
 import leaselock
@@ -43,8 +43,8 @@ PAGE = ROOT / "docs/tools/fences.md"
 MANIFEST = blocks_of(PAGE)[0].code
 #: The first block's opening lines. They open the store, which the later blocks also use.
 BEGINNING = MANIFEST.partition("with store")[0]
-[DATA_FILE] = [block.code for block in blocks_tested_by(__file__, "tools/fences.md")]
-#: Follows the page's advice to upload before taking the lock.
+DATA_FILE = (ROOT / "docs/recipes/fence_data_file.py").read_text().partition("\n\n")[2]
+#: Follows that recipe's advice to upload before taking the lock.
 UPLOAD_FIRST = """
 part = f"orders/{uuid.uuid4()}.parquet"
 orders.write_parquet(f"s3://lake/{part}")
