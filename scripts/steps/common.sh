@@ -83,6 +83,12 @@ generate_references() (
     scripts/docs/node_reference.mjs >target/references/node.md
 )
 
+# Skips external links, so that the result depends only on this repository.
+check_links() ( # options-of-lychee… files…
+    from_conda lychee lychee==0.23.0
+    lychee --offline --include-fragments --no-progress "$@"
+)
+
 # --- which suite runs a Rust test --------------------------------------------
 #
 # Each suite takes the tests that the earlier suites left, so no test runs twice and none is missed. Tests marked

@@ -13,6 +13,16 @@ scripts() (
     scripts/lint.sh
 )
 
+step links "Checks the links and anchors in the documents, and the pages that error hints name" \
+    suite=gate
+links() {
+    check_links ./*.md 'docs/**/*.md' {python,node,verify,localstack,packaging,crates/*}/README.md \
+        examples/*.md {cli,python,node}/ARCHITECTURE.md
+    git grep -ohE 'docs/[a-z/-]+\.md(#[a-z0-9_-]+)?' -- src crates cli/src python/{src,leaselock} node/{src,ts} |
+        sed 's|.*|- [link](../&)|' >target/links-in-code.md
+    check_links target/links-in-code.md
+}
+
 step runner "Checks that each suite reports a step that fails, and that the long ones then go on" \
     suite=gate
 runner() { scripts/test_runner.sh; }
@@ -55,6 +65,16 @@ tests() {
 step doc-tests "Runs the examples in the Rust documentation" \
     suite=gate
 doc-tests() { cargo test -q "${workspace[@]}" --doc; }
+
+step documentation "Builds the Rust documentation, in which warnings are errors" \
+    suite=gate
+documentation() {
+    local -x RUSTDOCFLAGS="-D warnings"
+    # The CLI and the library have the same name, so their docs can't be in the output directory at the same time.
+    cargo doc "${workspace[@]}" --no-deps --bin leaselock
+    cargo clean --doc
+    cargo doc "${workspace[@]}" --no-deps
+}
 
 step python "Tests the Python package and its types" \
     suite=gate emulators="$all_emulators" prepare=prepare_python

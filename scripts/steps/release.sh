@@ -9,24 +9,16 @@ npm-packages() {
 }
 
 # This step isn't in any suite, because `site-in-browser` runs it first.
-step site "Builds the documents into target/site, and checks their links"
+step site "Builds the documents into target/site, and checks the links in its HTML"
 site() (
     (
         use_python_package
         use_node_package
         generate_references
     )
-    from_conda site-programs lychee==0.23.0 mdbook==0.5.2
+    from_conda mdbook mdbook==0.5.2
     scripts/docs/build_site.py
-    # Skip external links, so that the result depends only on this repository.
-    local check=(lychee --offline --include-fragments --no-progress)
-    "${check[@]}" ./*.md 'docs/**/*.md' {python,node,verify,localstack,packaging,crates/*}/README.md \
-        examples/*.md {cli,python,node}/ARCHITECTURE.md
-    # Error hints name pages and headings too.
-    git grep -ohE 'docs/[a-z/-]+\.md(#[a-z0-9_-]+)?' -- src crates cli/src python/{src,leaselock} node/{src,ts} |
-        sed 's|.*|- [link](../&)|' >target/links-in-code.md
-    "${check[@]}" target/links-in-code.md
-    "${check[@]}" --root-dir "$PWD/target/site" --exclude-path '404.html|print.html|/rustdoc/' 'target/site/**/*.html'
+    check_links --root-dir "$PWD/target/site" --exclude-path '404.html|print.html|/rustdoc/' 'target/site/**/*.html'
 )
 
 step site-in-browser "Checks in Chromium that the site's pages and pictures fit, and that its tabs and search work" \
@@ -122,16 +114,6 @@ windows() {
         true | LEASELOCK_COMMAND=$built/leaselock.exe wine target/windows-python/python.exe \
             -m pytest -p no:cacheprovider python/tests -k 'not gcs and not javascript' 2>&1 | cat
     )
-}
-
-step documentation "Builds the Rust documentation, in which warnings are errors" \
-    suite=release
-documentation() {
-    local -x RUSTDOCFLAGS="-D warnings"
-    # The CLI and the library have the same name, so their docs can't be in the output directory at the same time.
-    cargo doc "${workspace[@]}" --no-deps --bin leaselock
-    cargo clean --doc
-    cargo doc "${workspace[@]}" --no-deps
 }
 
 # This step deliberately repeats tests, because `cargo test` doesn't give each test its own process as nextest does. Its
