@@ -18,7 +18,7 @@ step links "Checks the links and anchors in the documents, and the pages that er
 links() {
     check_links ./*.md 'docs/**/*.md' {python,node,verify,localstack,packaging,crates/*}/README.md \
         examples/*.md {cli,python,node}/ARCHITECTURE.md
-    git grep -ohE 'docs/[a-z/-]+\.md(#[a-z0-9_-]+)?' -- src crates cli/src python/{src,leaselock} node/{src,ts} |
+    grep -rohIE 'docs/[a-z/-]+\.md(#[a-z0-9_-]+)?' -- src crates cli/src python/{src,leaselock} node/{src,ts} |
         sed 's|.*|- [link](../&)|' >target/links-in-code.md
     check_links target/links-in-code.md
 }
