@@ -1,8 +1,7 @@
 # Prometheus alerts on the library's and the CLI's metrics. See docs/operate/monitoring.md.
 #
-# The name of each gauge from `status --prometheus` starts with `leaselock_check_`. All have the labels `store` and
-# `names`, and those for one job or lock also have `lock`. `names` lists the call's arguments, or above 256 bytes, their
-# start and a digest.
+# All gauges from `status --prometheus` have the labels `store` and `names`, and those for one job or lock also have
+# `lock`. `names` lists the call's arguments, or above 256 bytes, their start and a digest.
 #
 # A newly exported counter starts at 1, which `increase` doesn't count as an increase. The `… unless … offset` clauses
 # catch these new series, and must come before the `or`.
