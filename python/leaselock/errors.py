@@ -93,7 +93,8 @@ class ItemsFailed(LeaselockError):
 
     With `wait=False`, other items may still be `open`. If the call stopped at
     `max_failures`, the report includes `halted`, and some items may not have
-    started.
+    started. Its `done` may then be too low, because it counts only the
+    successes that this call knows about.
     """
 
     report: BatchReport
