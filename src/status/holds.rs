@@ -7,7 +7,7 @@ use proto::types::error::Result;
 
 use crate::inspect::{HolderInfo, LockInfo, LockState};
 use crate::lock::readable::inspect_readable;
-use crate::status::judge::{USUAL_SKEW, between, describe_duration};
+use crate::status::judge::{USUAL_SKEW, between, break_suffix, describe_duration};
 use crate::store::Store;
 
 /// A lock's record, with only the holders whose leases haven't expired, longest hold first.
@@ -49,7 +49,7 @@ impl Holds {
         if !others.is_empty() {
             text += &format!(", and by {} more", others.len());
         }
-        Some(text)
+        Some(text + break_suffix(&self.info.holders))
     }
 }
 

@@ -276,15 +276,24 @@ impl<'a> Activity<'a> {
             Self::Idle => None,
             Self::Running(holder) => {
                 let time = describe_duration(between(holder.acquired_at, now));
-                Some(format!("has been running for {time} on {}", host_name(&holder.owner)))
+                let broken = break_suffix([holder]);
+                Some(format!("has been running for {time} on {}{broken}", host_name(&holder.owner)))
             }
             Self::Crashed(holder) => Some(format!("{CRASH} on {}", host_name(&holder.owner))),
-            Self::Paused(HolderInfo { owner, .. }) => {
+            Self::Paused(holder @ HolderInfo { owner, .. }) => {
                 let note = owner.note.as_ref().map_or_default(|note| format!(": {note}"));
-                Some(format!("held by {} on {}{note}", owner.label, host_name(owner)))
+                let broken = break_suffix([holder]);
+                Some(format!("held by {} on {}{note}{broken}", owner.label, host_name(owner)))
             }
         }
     }
+}
+
+/// Returns what to add to a description of `holders` if an operator has broken a lease. A broken
+/// holder stays in the record until it stops or expires, and would otherwise look healthy.
+pub(super) fn break_suffix<'a>(holders: impl IntoIterator<Item = &'a HolderInfo>) -> &'static str {
+    let is_broken = holders.into_iter().any(|holder| holder.broken);
+    if is_broken { "; broken: waiting for the holder to stop" } else { "" }
 }
 
 /// Returns the time from `earlier` to `later`, or zero if `later` is actually earlier.

@@ -141,9 +141,11 @@ async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>
 /// confirm.
 fn consequence(args: &BreakArgs) -> &'static str {
     if args.now {
-        "A live holder stops at its next renewal, and overlaps with the next holder until then."
+        "A live holder overlaps with the next one, and is only told to stop at its next renewal.\n\
+         A program that uses a library may keep running even then, so kill it first."
     } else {
-        "The holder stops at its next renewal. The next one waits for that, or for the lease to expire."
+        "The holder is told to stop at its next renewal. The next one waits for that, or for the \
+         lease to expire.\nA program that uses a library may keep running, so kill it first."
     }
 }
 
@@ -203,6 +205,7 @@ fn describe_outcome(
     let left = times::duration(after.and_then(time_until_free).unwrap_or(ttl));
     format!(
         "{who}{others} must stop{repaired}; the lock stays busy until then, for about {left} at \
-         most\nIf the holder is dead, --now frees the lock immediately."
+         most\nA program that uses a library may keep running after that.\n\
+         If the holder is dead, --now frees the lock immediately."
     )
 }

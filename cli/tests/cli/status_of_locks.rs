@@ -191,3 +191,24 @@ fn show_gives_the_time_left_for_every_holder_of_a_full_semaphore() {
         assert!((1..=30_000).contains(&holder["remaining_ms"].as_u64().unwrap()), "{holder}");
     }
 }
+
+#[test]
+fn broken_holder_is_shown_until_it_stops() {
+    let sandbox = Sandbox::new();
+    // With this TTL, the holder doesn't learn of the break during the test.
+    let job = ["run", "--ttl", "1h", "--once-per", "3650d", "--timezone", "UTC", "nightly"];
+    let _job = hold(&sandbox, "job", &job);
+    assert_code(&sandbox.output(&["acquire", "--ttl", "1h", "orders"]), 0);
+    let broken_rows = || {
+        let output = sandbox.output(&["status", "", "--held-at-most", "orders=1h", "--json"]);
+        let rows = stdout(&output);
+        let rows = rows.lines().map(|row| serde_json::from_str::<Value>(row).unwrap());
+        rows.filter(|row| row["why"].as_str().unwrap().contains("broken")).count()
+    };
+    assert_eq!(broken_rows(), 0);
+
+    for name in ["nightly", "orders"] {
+        assert_code(&sandbox.output(&["break", "--force", name]), 0);
+    }
+    assert_eq!(broken_rows(), 2);
+}
