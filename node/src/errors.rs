@@ -25,12 +25,7 @@ pub(crate) fn from_library(error: Error) -> napi::Error {
 }
 
 /// The `LostError` reason for a lease that this program ended itself.
-pub(crate) const RELEASED: &str = "released";
-
-/// Creates an error that becomes a `LostError` in JavaScript.
-pub(crate) fn lost(message: &str, reason: &str) -> napi::Error {
-    encode(ErrorKind::Lost, message, json!({ "reason": reason }))
-}
+const RELEASED: &str = "released";
 
 /// Creates an error that originates in the binding rather than the library.
 pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> napi::Error {

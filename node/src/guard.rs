@@ -163,12 +163,12 @@ impl Guard {
     }
 
     fn not_held_error(&self) -> napi::Error {
-        match self.watch.status().phase {
-            LeasePhase::Lost(reason) => {
-                errors::lost(&format!("the lease is lost: {reason}"), reason.as_str())
-            }
-            _ => errors::lost("the lock was released, or its store shut down", errors::RELEASED),
-        }
+        errors::from_library(self.watch.loss_error().unwrap_or_else(|| {
+            let names: Vec<_> = self.tokens.iter().map(|lock| format!("{:?}", lock.name)).collect();
+            let names = names.join(", ");
+            let message = format!("the lease of {names} was released, or its store shut down");
+            leaselock::Error::new(ErrorKind::Lost, message)
+        }))
     }
 
     /// Calls `send` for every lock concurrently.

@@ -136,3 +136,14 @@ test("a leader that campaigns again at once stays on standby after takeOver", as
   await fake.advance(10_000);
   assert.equal(await service, "elected again");
 });
+
+test("every loss names its lock", async (t) => {
+  const fake = fakeStore(t);
+  const guard = await fake.store.lock("orders").acquire();
+  await fake.takeOver("orders");
+
+  const namesIt = withCode("Lost", /"orders"/);
+  assert.throws(() => guard.signal.throwIfAborted(), namesIt);
+  assert.throws(() => guard.check(), namesIt);
+  await assert.rejects(guard.release(), namesIt);
+});

@@ -1,6 +1,6 @@
 //! Errors as they're passed to Python, where `leaselock/_calls.py` turns them into exceptions.
 
-use leaselock::{Error, ErrorKind, LossReason};
+use leaselock::{Error, ErrorKind};
 use pyo3::prelude::*;
 
 use crate::values::to_json;
@@ -22,12 +22,6 @@ impl Failure {
     /// The failure for a lease that this process ended itself.
     pub(crate) fn released(message: String) -> Self {
         Self { kind: ErrorKind::Lost.as_str(), message, attributes: Vec::new() }
-    }
-
-    pub(crate) fn lost(reason: &LossReason) -> Self {
-        let attributes = vec![("reason", to_json(reason.as_str()))];
-        let message = format!("the lease is lost: {reason}");
-        Self { kind: ErrorKind::Lost.as_str(), message, attributes }
     }
 
     /// The failure for a forked child that uses one of its parent's values. `what` is a phrase such

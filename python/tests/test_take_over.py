@@ -43,3 +43,13 @@ def test_only_a_held_lock_or_key_can_be_taken_over():
         run = fake.store.once("a").start()
         with fake.take_over("a") as successor:
             assert successor.is_held and not run.is_held
+
+
+def test_every_loss_names_its_lock() -> None:
+    with FakeStore() as fake:
+        guard = fake.store.lock("orders").acquire()
+        fake.take_over("orders")
+        for call in [guard.check, guard.renew, guard.release]:
+            with pytest.raises(leaselock.Lost) as raised:
+                call()
+            assert (str(raised.value).count("orders"), raised.value.reason) == (1, "broken")

@@ -193,7 +193,7 @@ impl Fence {
     fn ensure_held(&self) -> Result<()> {
         match &self.lease {
             Some(lease) if !lease.is_held() => {
-                Err(lost_or_ended(lease.states().find_map(LeaseState::loss)))
+                Err(lost_or_ended(lease.worst_name(), lease.states().find_map(LeaseState::loss)))
             }
             _ => Ok(()),
         }

@@ -32,7 +32,7 @@ use leaselock_io::runtime::log_queue;
 #[cfg(feature = "schedule")]
 use leaselock_io::runtime::mutex::Mutex;
 use leaselock_io::runtime::tasks::Spawn;
-use proto::lease::{LeaseOp, LossReason, ReleaseKind, ReleaseOutcome, lost};
+use proto::lease::{LeaseOp, LossReason, ReleaseKind, ReleaseOutcome};
 #[cfg(feature = "schedule")]
 use proto::protocol::cursor::NewCursor;
 use proto::record::{Explanation, PastHolder, Payload};
@@ -43,8 +43,8 @@ use tokio::sync::oneshot;
 
 pub(crate) use crate::lease::backend::{GuardCommand, LeaseBackend};
 use crate::lease::holding::Holding;
-pub(crate) use crate::lease::state::lost_or_ended;
-use crate::lease::state::{BeginRelease, LeaseState, LeaseWatch, not_held_error};
+use crate::lease::state::{BeginRelease, LeaseState, LeaseWatch, name_loss, not_held_error};
+pub(crate) use crate::lease::state::{lost, lost_or_ended};
 #[cfg(feature = "schedule")]
 use crate::schedule::Period;
 
@@ -340,7 +340,11 @@ impl LockGuard {
     pub fn check(&self) -> Result<()> {
         // The error is `ShutDown` if the lease was released, and `Lost` if it was lost or is
         // overdue.
-        if self.is_held() { Ok(()) } else { Err(not_held_error(self.state.status().phase)) }
+        if self.is_held() {
+            Ok(())
+        } else {
+            Err(not_held_error(self.name(), self.state.status().phase))
+        }
     }
 
     /// Returns how long the lock is guaranteed to stay held without another renewal.
@@ -820,19 +824,19 @@ impl LockGuard {
             // responded.
             state.refresh();
             if let Some(reason) = state.loss() {
-                return Err(lost(&reason));
+                return Err(lost(&state.name, &reason));
             }
 
             match reply {
                 // Another task released the guard in the meantime. The backend's error would
                 // wrongly report an expiry or a takeover.
                 Ok(Err(error)) if error.loss_reason().is_some() && !state.is_live() => {
-                    Err(lost_or_ended(None))
+                    Err(lost_or_ended(&state.name, None))
                 }
-                Ok(result) => result,
+                Ok(result) => result.map_err(|error| name_loss(&state.name, error)),
                 // The backend dropped the command because it no longer has the lease. The lease
                 // wasn't lost, so this usually means that a shutdown released it.
-                Err(_) => Err(lost_or_ended(None)),
+                Err(_) => Err(lost_or_ended(&state.name, None)),
             }
         })
     }
@@ -1008,17 +1012,18 @@ impl LockGuard {
             self.backend.handle_loss();
         }
 
+        let name = Arc::clone(&self.state.name);
         async move {
             // There's no reply if we submitted nothing, or the backend dropped the command.
             let reply = reply.await.ok();
             log_queue::flush();
             match (loss, reply) {
-                (None, Some(outcome)) => outcome,
+                (None, Some(outcome)) => outcome.map_err(|error| name_loss(&name, error)),
                 // The backend dropped the command, so we cannot tell whether the lock is free.
                 (None, None) => Ok(ReleaseOutcome::Unconfirmed),
                 // Report the loss even if releasing a broken entry succeeded. The caller must not
                 // conclude that it held the lock until now.
-                (Some(reason), _) => Err(lost(&reason)),
+                (Some(reason), _) => Err(lost(&name, &reason)),
             }
         }
     }

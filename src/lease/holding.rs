@@ -153,7 +153,8 @@ impl Holding {
 
     /// If a guard has told the work in this scope to stop, returns the error that says why.
     pub(crate) fn reason_to_stop(&self) -> Option<Error> {
-        Some(not_held_error(self.stopped_by.get()?.status().phase))
+        let state = self.stopped_by.get()?;
+        Some(not_held_error(&state.name, state.status().phase))
     }
 
     /// Creates a `Holding` from the leases of guards that the caller keeps until its work ends.

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::{BoxFuture, FutureExt};
 use leaselock_io::runtime::log_queue;
-use proto::lease::{LeaseConfig, LeaseOp, LossReason, lost};
+use proto::lease::{LeaseConfig, LeaseOp, LossReason};
 use proto::machine::{Snapshot, Update, wrong_kind};
 use proto::protocol::expiry::remaining;
 use proto::protocol::lock;
@@ -26,7 +26,7 @@ use serde::Serialize;
 
 use crate::driver::LockTarget;
 use crate::lease::events::End;
-use crate::lease::guard::LockGuard;
+use crate::lease::guard::{LockGuard, lost};
 use crate::lease::options::LockOptions;
 use crate::lease::primitive::Primitive;
 use crate::lease::state::BeginRelease;
@@ -118,7 +118,7 @@ impl LockGuard {
         match self.state.begin_release() {
             BeginRelease::Started => {}
             BeginRelease::AlreadyReleased => return Err(shut_down()),
-            BeginRelease::Lost(reason) => return Err(lost(&reason)),
+            BeginRelease::Lost(reason) => return Err(lost(self.name(), &reason)),
         }
         self.state.report_end(End::Detached);
         log_queue::flush();
@@ -169,7 +169,8 @@ pub(super) async fn resume(
             let renewal =
                 Renewal { payload: options.payload.as_ref(), next_in, ..Renewal::default() };
             let own = OwnEntry::from_record(current, holder);
-            let mut renewed = lock::renew(current, own, renewal, now).map_err(entry_lost_error)?;
+            let mut renewed = lock::renew(current, own, renewal, now)
+                .map_err(|reason| entry_lost_error(&target.name, reason))?;
 
             // Make this process the entry's owner. Otherwise a waiter that found the previous
             // process dead would end our lease (hazard H54).
@@ -222,7 +223,7 @@ pub(super) async fn release(
                 Ok(released) => Ok(Some(released)),
                 // Releasing is idempotent, so that a caller can retry after a lost response.
                 Err(EntryLost::Released) => Ok(None),
-                Err(reason) => Err(entry_lost_error(reason)),
+                Err(reason) => Err(entry_lost_error(&target.name, reason)),
             }
         }
     };
@@ -233,7 +234,7 @@ pub(super) async fn release(
     // Releasing a broken entry succeeds and lets the next holder in. Report the break anyway,
     // because the owner had no guard to learn of it from.
     if let reason @ EntryLost::Broken { .. } = why_entry_is_lost(&record, holder) {
-        return Err(entry_lost_error(reason));
+        return Err(entry_lost_error(&target.name, reason));
     }
     tracing::info!(lock = %target.name, %holder, "ended a detached lease");
     Ok(())
@@ -250,7 +251,7 @@ fn record_of_detached<'a>(
         return Err(Error::new(ErrorKind::InvalidOptions, "only a plain lock can be detached"));
     }
     let Some(record) = snapshot.readable(&target.name)? else {
-        return Err(lost(&LossReason::RecordDeleted));
+        return Err(lost(&target.name, &LossReason::RecordDeleted));
     };
     if !record.kind.accepts(target.kind) {
         return Err(wrong_kind(&target.name, target.kind, record.kind));
@@ -289,9 +290,11 @@ fn config_for(options: &LockOptions, entry: &HolderEntry) -> Result<LeaseConfig>
 
 /// Builds the [`Lost`](ErrorKind::Lost) error for an entry that is gone. A release doesn't count as
 /// a loss, so in that case the error has no [`LossReason`].
-pub(crate) fn entry_lost_error(reason: EntryLost) -> Error {
+pub(crate) fn entry_lost_error(name: &str, reason: EntryLost) -> Error {
     match reason {
-        EntryLost::Released => Error::new(ErrorKind::Lost, "the lease has been released"),
-        other => lost(&other.into()),
+        EntryLost::Released => {
+            Error::new(ErrorKind::Lost, format!("the lease of {name:?} has been released"))
+        }
+        other => lost(name, &other.into()),
     }
 }

@@ -23,7 +23,7 @@ use std::time::Duration;
 use leaselock_io::runtime::clock::{ClockReading, WallTime};
 use leaselock_io::runtime::log_queue::log_later;
 use leaselock_io::runtime::mutex::Mutex;
-use proto::lease::{LossReason, lost};
+use proto::lease::LossReason;
 use proto::machine::{Snapshot, Update, Wait};
 use proto::protocol::lock::why_entry_is_lost;
 use proto::protocol::once;
@@ -33,7 +33,7 @@ use proto::types::holder::HolderId;
 use proto::types::token::FencingToken;
 
 use crate::driver::{AcquireOutcome, LockTarget};
-use crate::lease::guard::LockGuard;
+use crate::lease::guard::{LockGuard, lost};
 use crate::lease::options::LockOptions;
 
 /// The default for how long to keep trying to record a success, in addition to one TTL.
@@ -228,7 +228,7 @@ impl UnrecordedSuccesses {
             // overlapped theirs. A break leaves the entry in place, which rules out an overlap. If
             // the entry is gone too, we'll find out when we write.
             Some(LossReason::Broken { .. }) | None => None,
-            Some(reason) => Some(lost(&reason)),
+            Some(reason) => Some(lost(&target.name, &reason)),
         };
         async move {
             let recording = success.record(target, self).await;
@@ -271,7 +271,7 @@ impl Success {
                 }
                 Ok(Progress::Superseded) => {
                     unrecorded.remove(&target.name, &self);
-                    break Err(lost_entries.superseded_error());
+                    break Err(lost_entries.superseded_error(&target.name));
                 }
                 Err(error) => error,
             };
@@ -290,7 +290,8 @@ impl Success {
         };
         unrecorded.tasks.fetch_sub(1, Ordering::SeqCst);
 
-        Recording { outcome, loss: lost_entries.reason.as_ref().map(lost) }
+        let loss = lost_entries.reason.map(|reason| lost(&target.name, &reason));
+        Recording { outcome, loss }
     }
 
     /// Replaces our entry with the result. If the entry is gone, makes one try to reacquire the
@@ -404,8 +405,9 @@ impl Success {
 
 impl LostEntries {
     /// Returns the error for a success that was superseded by another run.
-    fn superseded_error(&self) -> Error {
-        let loss = lost(self.reason.as_ref().expect("only a run without its entry is superseded"));
+    fn superseded_error(&self, key: &str) -> Error {
+        let reason = self.reason.as_ref().expect("only a run without its entry is superseded");
+        let loss = lost(key, reason);
         if !self.is_untraceable {
             return loss;
         }

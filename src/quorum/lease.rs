@@ -26,7 +26,7 @@ use leaselock_io::runtime::log_queue::{displayed, log_later};
 use leaselock_io::runtime::mutex::Mutex;
 use leaselock_io::runtime::tasks::Spawn;
 use proto::lease::{
-    LeaseOp, LossReason, RENEWALS_PER_TTL, ReleaseKind, ReleaseOutcome, lost, until_renewal,
+    LeaseOp, LossReason, RENEWALS_PER_TTL, ReleaseKind, ReleaseOutcome, until_renewal,
 };
 use proto::protocol::expiry::holder_validity;
 use proto::record::{Explanation, Kind};
@@ -34,7 +34,7 @@ use proto::types::error::{Error, ErrorKind, Result};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::lease::events::End;
-use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard};
+use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard, lost};
 use crate::lease::state::{LeaseState, Occupancy};
 use crate::lock::lock_all::release_all;
 use crate::quorum::round::Round;
@@ -192,7 +192,7 @@ impl CompositeTask {
                 self.state.add_member(Arc::clone(&guard.state));
             } else {
                 // Overwriting the report drops the guard, which releases the member.
-                report = MemberReport::Failed(lost(&LossReason::Expired));
+                report = MemberReport::Failed(lost(&self.state.name, &LossReason::Expired));
             }
         }
         self.round.on_report(index, report);
@@ -225,7 +225,7 @@ impl CompositeTask {
             // Check for a loss first, since that takes precedence over the number of successes.
             state.refresh();
             if let Some(reason) = state.loss() {
-                return Err(lost(&reason));
+                return Err(lost(&state.name, &reason));
             }
             if succeeded >= needed {
                 return Ok(());

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use leaselock::inspect::LockInfo;
-use leaselock::{Holding, LeasePhase, LossReason, Store};
+use leaselock::{Holding, LossReason, Store};
 
 use crate::acquire::nested::{self, Blocker, SelfDeadlock};
 use crate::acquire::request::{AcquireOutcome, AcquireRequest};
@@ -194,13 +194,15 @@ async fn acquire_held(
             AcquireOutcome::Acquired(guard) if !guard.is_held() => guard,
             outcome => return Ok(outcome),
         };
-        let phase = guard.watch().status().phase;
+        let loss = guard.watch().loss_error();
         // If the release fails, the lease expires.
         let _ = guard.release(WorkEnd::Succeeded).await;
 
         // `--max-hold` would end the next lease too.
-        if let LeasePhase::Lost(reason @ LossReason::MaxHold) = phase {
-            return Err(leaselock::Error::from(reason).into());
+        if let Some(error) = loss
+            && error.loss_reason() == Some(&LossReason::MaxHold)
+        {
+            return Err(error.into());
         }
         time_left = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
         if time_left == Some(Duration::ZERO) && timeout != time_left {

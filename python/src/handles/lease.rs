@@ -148,11 +148,11 @@ impl LeaseHandle {
 
     /// Returns the failure for using the lease after it has ended, or in a forked child.
     pub(super) fn not_held(&self) -> Failure {
-        match self.phase() {
-            Some(LeasePhase::Lost(reason)) => Failure::lost(&reason),
+        let Ok(watch) = self.watch.get() else { return Failure::forked(&self.description) };
+        match watch.loss_error() {
+            Some(error) => error.into(),
             // The phase can still be `Held` here, while the program's release is in flight.
-            Some(_) => Failure::released(format!("{} has ended", self.description)),
-            None => Failure::forked(&self.description),
+            None => Failure::released(format!("{} has ended", self.description)),
         }
     }
 

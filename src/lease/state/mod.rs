@@ -33,7 +33,7 @@ mod watch;
 mod watched;
 mod work_outcome;
 
-pub(crate) use errors::{lost_or_ended, not_held_error};
+pub(crate) use errors::{lost, lost_or_ended, name_loss, not_held_error};
 pub(crate) use lease_state::{BeginRelease, LeaseState};
 pub(crate) use occupancy::Occupancy;
 pub use phase::LeasePhase;

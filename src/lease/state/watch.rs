@@ -17,10 +17,10 @@ use std::time::SystemTime;
 
 use futures::future::{BoxFuture, FutureExt, select_all};
 use proto::lease::LossReason;
-use proto::types::error::Result;
+use proto::types::error::{Error, Result};
 use proto::types::holder::HolderId;
 
-use crate::lease::state::errors::not_held_error;
+use crate::lease::state::errors::{lost, not_held_error};
 use crate::lease::state::lease_state::LeaseState;
 use crate::lease::state::phase::LeasePhase;
 use crate::lease::state::running_work::RunningWork;
@@ -145,7 +145,7 @@ impl LeaseWatch {
             let _step = DropGuard::new(&self, Self::end_work);
             // Poll the lease first, so that the clocks are checked before each poll of the work.
             if let Poll::Ready(phase) = not_held.poll_unpin(context) {
-                return Poll::Ready(Err(not_held_error(phase)));
+                return Poll::Ready(Err(not_held_error(self.worst_name(), phase)));
             }
             work.as_mut().poll(context).map(Ok)
         })
@@ -153,7 +153,7 @@ impl LeaseWatch {
 
         // Work that never yields may have run past the deadline.
         let phase = self.phase();
-        if phase.is_held() { Ok(output) } else { Err(not_held_error(phase)) }
+        if phase.is_held() { Ok(output) } else { Err(not_held_error(self.worst_name(), phase)) }
     }
 
     fn not_held(&self) -> BoxFuture<'static, LeasePhase> {
@@ -194,6 +194,12 @@ impl LeaseWatch {
         phases.min_by_key(LeasePhase::health).expect("a watch has at least one lease")
     }
 
+    /// Returns the name of the lock whose lease was in the worst phase at its last refresh.
+    pub(crate) fn worst_name(&self) -> &str {
+        let worst = self.states().min_by_key(|state| state.status().phase.health());
+        &worst.expect("a watch has at least one lease").name
+    }
+
     /// Returns the earliest time at which another process began waiting for any of the leases, or
     /// `None` if the latest records show no waiter. Sends no request.
     pub(crate) fn wanted_since(&self) -> Option<SystemTime> {
@@ -221,6 +227,11 @@ impl LeaseWatch {
 /// Used by the language bindings, whose work doesn't go through `run`.
 #[doc(hidden)]
 impl LeaseWatch {
+    /// Returns the [`Lost`](crate::ErrorKind::Lost) error if a lease has been lost.
+    pub fn loss_error(&self) -> Option<Error> {
+        self.states().find_map(|state| Some(lost(&state.name, state.phase().loss()?)))
+    }
+
     /// Reports that work is about to start. Check the lease *after* this call.
     ///
     /// Until [`end_work`](Self::end_work), a shutdown only tells the work to stop, and leaves the

@@ -76,3 +76,24 @@ async fn refused_takeover_changes_nothing() {
 
     reader.confirm().await.unwrap();
 }
+
+#[tokio::test]
+async fn every_loss_names_the_lock_that_was_lost() {
+    let fake = FakeStore::new();
+    let both = fake.store().lock_all(["customers", "orders"]).acquire().await.unwrap();
+    let _thief = fake.take_over("orders").await.unwrap();
+
+    let orders = &both.guards()[1];
+    let errors = [
+        orders.check().unwrap_err(),
+        orders.renew().await.unwrap_err(),
+        both.run(pending::<()>()).await.unwrap_err(),
+        both.watch().loss_error().unwrap(),
+        both.release().await.unwrap_err(),
+    ];
+    for error in errors {
+        assert_eq!(error.kind(), ErrorKind::Lost);
+        let text = error.to_string();
+        assert_eq!((text.matches("orders").count(), text.contains("customers")), (1, false));
+    }
+}

@@ -205,7 +205,7 @@ pub(crate) async fn release(global: &GlobalArgs, args: &ReleaseArgs) -> Result<u
     match lost {
         None => Ok(0),
         Some(error) => {
-            Err(CliError::new(exit::OVERRUN, format!("{name} was no longer held: {error:#}")))
+            Err(CliError::new(exit::OVERRUN, format!("it was too late to release: {error:#}")))
         }
     }
 }

@@ -86,13 +86,13 @@ impl LossReason {
 }
 
 /// Creates the error for a lost lease. Attaches `reason` so that [`Error::loss_reason`] can return
-/// it.
-pub fn lost(reason: &LossReason) -> Error {
+/// it. The guard adds the lock's name before the error reaches a caller.
+pub(crate) fn lost(reason: &LossReason) -> Error {
     Error::new(ErrorKind::Lost, format!("the lease is lost: {reason}")).with_detail(reason.clone())
 }
 
 /// Converts a reason, such as the one from `LockGuard::lost`, into a [`Lost`](ErrorKind::Lost)
-/// error.
+/// error. A reason doesn't know its lock, so unlike `LockGuard::check`, this can't name it.
 impl From<LossReason> for Error {
     fn from(reason: LossReason) -> Self {
         lost(&reason)

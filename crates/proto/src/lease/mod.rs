@@ -11,6 +11,7 @@ pub use config::{
     DEFAULT_REQUEST_TIMEOUT, DEFAULT_TTL, LeaseConfig, RENEWALS_PER_TTL, REQUEST_TIMEOUTS_PER_TTL,
     request_allowance, until_renewal,
 };
-pub use loss::{LossReason, lost};
+pub use loss::LossReason;
+pub(crate) use loss::lost;
 pub use ops::{LeaseOp, ReleaseKind, ReleaseOutcome};
 pub use poll_policy::PollPolicy;
