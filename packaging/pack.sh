@@ -27,7 +27,7 @@ stage_command() {
     list_licences cli "$stage/LICENSES-OF-DEPENDENCIES"
 
     "$leaselock" man >"$stage"/man/leaselock.1
-    for command in $("$leaselock" --help | sed -n '/^Commands:/,/^$/s/^  \([a-z][a-z-]*\) .*/\1/p' | grep -vx help); do
+    for command in $("$leaselock" --help | sed -n '/^Usage:/,/^Global options:/s/^  \([a-z][a-z-]*\) .*/\1/p'); do
         "$leaselock" man "$command" >"$stage/man/leaselock-$command.1"
     done
     "$leaselock" completions bash >"$stage"/completions/leaselock

@@ -10,16 +10,16 @@ INTRODUCTION = """\
 # Command reference
 
 This page has what `--help` prints for `leaselock` and for each of its subcommands. What several of them share is
-listed only once, so the global options and the exit codes of errors are in the first section. For a summary
-that fits on a screen, use `-h`. If you are new to the CLI, begin with its [tutorial](../start/command.md).
+listed only once, so the global options are in the first section. [The CLI](run.md) has the exit codes of errors. For a
+summary that fits on a screen, use `-h`. If you are new to the CLI, begin with its [tutorial](../start/command.md).
 """
 
 #: The site shows this many columns without scrolling.
 COLUMNS = 88
 #: The approximate cost of following a link, in words. Shorter options are usually repeated rather than linked.
 WORDS_OF_A_LINK = 10
-#: Matches the help's pointer to the exit codes in the first section. We drop it, since the introduction covers that.
-POINTER = re.compile(r"(?m)^  `leaselock --help` lists the codes of (other )?errors\.\n")
+#: Matches the help's pointer to the exit codes of errors. We drop it, since the introduction covers that.
+POINTER = re.compile(r"(?m)^  `man leaselock` lists the codes of (other )?errors\.\n")
 #: Matches a help heading and the indented or empty lines below it.
 SECTION = re.compile(r"(?m)^(\w.*):\n((?:(?: .*)?\n)*)")
 #: Matches an option: the line with its names, followed by its description.
@@ -39,8 +39,10 @@ def read_help(command, words):
     return "".join(f"{line.rstrip()}\n" for line in text.splitlines())
 
 
-def command_names(commands):
-    return re.findall(r"(?m)^  (\w\S*)", commands)
+def command_names(help_text: str) -> list[str]:
+    """Returns the subcommands that the help of `leaselock` lists between its usage and its options."""
+    groups = help_text.partition("\nUsage:")[2].partition("\nGlobal options:")[0]
+    return re.findall(r"(?m)^  (\w\S*)", groups)
 
 
 def without_repetitions(help_text, title, homes):
@@ -70,10 +72,6 @@ def without_repetitions(help_text, title, homes):
         heading, body = section.groups()
         if heading == "Global options":
             return section[0] if title == "leaselock" else ""
-        if heading == "Commands":
-            # List only the names, because each subcommand's section starts with the same summary line.
-            names = textwrap.fill(", ".join(command_names(body)), COLUMNS, initial_indent="  ", subsequent_indent="  ")
-            return f"{heading}:\n{names}\n\n"
         if OPTION.match(body):
             rest = OPTION.sub(shorten_option, body)
             return f"{heading}:\n{rest}" if rest.strip() else ""
@@ -92,10 +90,9 @@ def sections(command, words, homes):
         sentence = f"As for [`{home}`](#{home.replace(' ', '-')}): {', '.join(names)}."
         yield textwrap.fill(sentence, 120, break_on_hyphens=False) + "\n"
 
-    commands = dict(SECTION.findall(help_text)).get("Commands", "")
-    for name in command_names(commands):
-        if name != "help":
-            yield from sections(command, [*words, name], homes)
+    if not words:
+        for name in command_names(help_text):
+            yield from sections(command, [name], homes)
 
 
 def main():

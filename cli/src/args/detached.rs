@@ -62,8 +62,8 @@ pub(crate) struct HandleArgs {
 
     /// Print one JSON object
     ///
-    /// `renew` prints the same fields as `acquire`. `release` prints name, holder and outcome. The
-    /// outcome is `released`, or `lost` if you had already lost the lock.
+    /// `renew` prints the same fields as `acquire`. `release` prints name, holder and outcome,
+    /// which is `released`, or `lost` if you had already lost the lock.
     #[arg(long)]
     pub(crate) json: bool,
 }

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::{Args, value_parser};
+use clap::{Args, ValueHint, value_parser};
 
 use super::shared::{OwnerArgs, StopArgs};
 use super::values::{DEFAULT_TTL, FOREVER, TimeLimit, duration, time_limit};
@@ -12,12 +12,9 @@ use super::values::{DEFAULT_TTL, FOREVER, TimeLimit, duration, time_limit};
 pub(crate) struct EachArgs {
     /// Run N items concurrently
     ///
-    /// N is from 1 to 1000, and applies only to this call. If it is more than 1, CMD writes to
-    /// pipes and its output is line-buffered. Killing leaselock can then lose the last lines from
-    /// finished items, so have each item save its own results.
-    ///
-    /// On a bucket, each job waits for the store between items, so short items need more jobs than
-    /// cores. For one GPU per item, start one call per GPU.
+    /// N is from 1 to 1000, and applies only to this call. Above 1, CMD's output is line-buffered
+    /// through pipes, and killing leaselock can lose the last lines of finished items, so have each
+    /// item save its own results.
     #[arg(short, long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = value_parser!(u16).range(1..=1000))]
     pub(crate) jobs: u16,
@@ -28,22 +25,16 @@ pub(crate) struct EachArgs {
 
     /// Give up on an item after N attempts across calls
     ///
-    /// Every attempt that fails, crashes or is interrupted counts, on any host. A worker whose own
-    /// attempts are failing leaves an item's last attempt to other workers. While one of them is
-    /// running an item, that attempt can wait for 10 minutes or more.
-    ///
-    /// With several jobs, a crashed item's last attempt runs alone, so it waits until no other item
-    /// of this call is running. Without --no-wait, it also waits for other calls' items.
-    ///
-    /// Without a limit, every call whose other items succeed tries a failed item. After that, the
-    /// item is left for a later call.
+    /// Every attempt that fails, crashes or is interrupted counts, on any host. Without a limit,
+    /// every call whose other items succeed tries a failed item, and then leaves it for a later
+    /// call.
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub(crate) max_attempts: Option<u32>,
 
     /// Start no more items after N failures in this call
     ///
-    /// N counts failed attempts. Running items and other hosts continue. This is the equivalent of
-    /// GNU parallel's `--halt soon,fail=N`.
+    /// N counts failed attempts, as in GNU parallel's `--halt soon,fail=N`. Running items and other
+    /// hosts continue.
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub(crate) max_failures: Option<u32>,
 
@@ -51,10 +42,6 @@ pub(crate) struct EachArgs {
     ///
     /// Exit with 75 if other calls are running all the remaining items. If a worker dies, its item
     /// is taken over only if some call is still waiting, or if you rerun the command.
-    ///
-    /// Schedulers treat 75 as a failure, so if one worker waits, append `|| [ $? = 75 ]` to the
-    /// other workers' commands. If you repeat the call on several hosts, look for a hung item only
-    /// if no call on any host has exited with 0 for a long time.
     #[arg(long)]
     pub(crate) no_wait: bool,
 
@@ -70,19 +57,9 @@ pub(crate) struct EachArgs {
 
     /// Log each attempt of this call to FILE
     ///
-    /// The columns are item, host, start, seconds, attempt, exit_code, outcome and batch. The exit
-    /// code is that of `run --once`. If a row can't be written, the batch goes on without a log.
-    ///
-    /// If FILE is a job log whose last row is from this batch, rows are appended. Otherwise it is
-    /// overwritten. +FILE always appends. - is stdout, and CMD then writes to pipes.
-    ///
-    /// Columns are separated by tabs, and an item stands as given, so that a script can pass it to
-    /// `each` again. There are two exceptions. A control character is escaped, as in `\t`. An item
-    /// that a spreadsheet could run gets a leading apostrophe: one that begins with =, or that
-    /// begins with +, - or @ and contains (, | or !. Leading double quotes don't count.
-    ///
-    /// If FILE ends in .csv, columns are separated by commas. Every item is then quoted, and gets a
-    /// leading apostrophe so that a spreadsheet doesn't take it for a formula, number or date.
+    /// The tab-separated columns are item, host, start, seconds, attempt, exit_code (that of `run
+    /// --once`), outcome and batch. FILE is overwritten, unless it ends with this batch's rows or
+    /// you write +FILE.
     #[arg(long, value_name = "FILE")]
     pub(crate) joblog: Option<OsString>,
 
@@ -123,7 +100,7 @@ pub(crate) struct EachArgs {
     /// `leaselock show PREFIX/ITEM` then prints the last 4 KiB of stderr on any host, including any
     /// secrets in it. The summary and `show PREFIX` print the last line
     /// [env: LEASELOCK_KEEP_STDERR]
-    #[arg(long, hide_short_help = true)]
+    #[arg(long)]
     pub(crate) keep_stderr: bool,
 
     #[command(flatten)]
@@ -145,5 +122,6 @@ pub(crate) struct EachArgs {
 
     /// The command; the item replaces each {} or is appended
     #[arg(last = true, required = true, value_name = "CMD")]
+    #[arg(value_hint = ValueHint::CommandWithArguments)]
     pub(crate) command: Vec<OsString>,
 }

@@ -1,14 +1,15 @@
 //! Help layout shared by all subcommands.
 //!
 //! `-h` must fit on one screen. It shows only the first paragraph of each doc comment, which must
-//! fit on one line, and omits options marked `hide_short_help`. `--help` and the man page show
-//! everything.
+//! fit on one line, and omits options marked `hide_short_help`. `--help` shows every option, in at
+//! most 1,200 words. Longer passages belong in `docs/reference/run.md`, which the man page
+//! includes.
 //!
 //! The text after the options comes from a file in `help/`. The file's first paragraph holds the
 //! examples, which `-h` also shows. Only headings may start in the first column, because the man
 //! page turns such lines into sections.
 
-use clap::{Arg, ArgAction};
+use clap::{Arg, ArgAction, Command};
 
 // Headings of the option groups.
 pub(super) const BUSY: &str = "If the lock is busy";
@@ -18,15 +19,28 @@ pub(super) const DEAD: &str = "Dead holders";
 pub(super) const STOP: &str = "Stopping CMD";
 pub(super) const GLOBAL: &str = "Global options";
 
+/// The groups of subcommands in `leaselock --help`.
+const GROUPS: [(&str, &[&str]); 5] = [
+    ("Run work", &["run", "each", "elect"]),
+    ("Look", &["status", "ls", "show", "history"]),
+    ("Repair", &["break", "forget", "retire", "resize", "prune"]),
+    ("Set up", &["init", "doctor", "config", "completions", "man"]),
+    ("Advanced", &["hold", "acquire", "renew", "release", "escape"]),
+];
+
+/// How many of the groups get a line per subcommand in `-h`. The rest wouldn't fit on the screen.
+const GROUPS_IN_SHORT_HELP: usize = 3;
+
+/// The subcommands whose `--help` only summarises the options that they share with `run`, to leave
+/// room for their own details.
+const SUMMARISING: [&str; 2] = ["each", "hold"];
+
 const LAST_LINE: &str = "For all options and the details, use --help instead of -h.";
 
-/// Concatenates the named files in `help/` into the text that ends `--help`.
+/// Returns the named file in `help/`, which is the text that ends `--help`.
 macro_rules! long {
-    ($first:literal $(, $more:literal)*) => {
-        concat!(
-            include_str!(concat!("help/", $first, ".txt"))
-            $(, "\n", include_str!(concat!("help/", $more, ".txt")))*
-        )
+    ($name:literal) => {
+        include_str!(concat!("help/", $name, ".txt"))
     };
 }
 
@@ -38,6 +52,28 @@ macro_rules! short {
 }
 
 pub(super) use {long, short};
+
+/// Groups the subcommands in the help of `root`, and explains shared options only once.
+///
+/// The man pages and the completions don't use this, since each of them must be complete.
+pub(super) fn arrange(mut root: Command) -> Command {
+    // Copies the global options into the subcommands, where we can then hide them.
+    root.build();
+    let run = root.find_subcommand("run").expect("`run` exists").clone();
+
+    // clap can't group subcommands, so we pass our own list as the text "before" the help.
+    let heading = *root.get_styles().get_header();
+    let template = format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n\
+         {{before-help}}{heading}{GLOBAL}:{heading:#}\n{{options}}{{after-help}}"
+    );
+    let short = list_subcommands(&root, GROUPS_IN_SHORT_HELP);
+    let long = list_subcommands(&root, GROUPS.len());
+    root.help_template(template)
+        .before_help(short)
+        .before_long_help(long)
+        .mut_subcommands(|subcommand| without_repetitions(subcommand, &run))
+}
 
 pub(super) fn end_of_short_help(text: &str) -> String {
     let examples: Vec<_> = text.lines().take_while(|line| !line.is_empty()).collect();
@@ -53,6 +89,48 @@ pub(super) fn flags() -> [Arg; 2] {
         .map(|flag| flag.global(true).help_heading(GLOBAL).hide_short_help(true))
 }
 
+/// Lists the subcommands of `root`, with summaries in the first `summarised` groups.
+fn list_subcommands(root: &Command, summarised: usize) -> String {
+    let (heading, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let mut groups = Vec::new();
+    for (index, (title, names)) in GROUPS.into_iter().enumerate() {
+        let mut text = format!("{heading}{title}:{heading:#}");
+        if index < summarised {
+            for name in names {
+                let summary = root.find_subcommand(name).and_then(Command::get_about);
+                let summary = summary.expect("each subcommand has a summary");
+                text += &format!("\n  {literal}{name:11}{literal:#}  {summary}");
+            }
+        } else {
+            text += &format!("\n  {literal}{}{literal:#}", names.join(", "));
+        }
+        groups.push(text);
+    }
+    groups.join("\n\n")
+}
+
+/// Replaces what the `--help` of `leaselock` or of `run` explains with a pointer to it.
+fn without_repetitions(subcommand: Command, run: &Command) -> Command {
+    let mut pointer =
+        format!("{GLOBAL}:\n  `leaselock --help` explains --store, --config, -v, -q and others.\n");
+    let is_summarising = SUMMARISING.contains(&subcommand.get_name());
+    if is_summarising {
+        pointer += "\nOptions shared with `run`:\n  `leaselock run --help` has their details.\n";
+    }
+    let end = subcommand.get_after_long_help().map_or_default(ToString::to_string);
+
+    subcommand.after_long_help(format!("{pointer}\n{end}")).mut_args(|option| {
+        let is_same = |other: &Arg| other.get_long_help() == option.get_long_help();
+        if option.is_global_set() {
+            option.hide_long_help(true)
+        } else if is_summarising && run.get_arguments().any(is_same) {
+            option.long_help(None)
+        } else {
+            option
+        }
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use std::path::Path;
@@ -64,6 +142,7 @@ mod tests {
     use super::*;
     use crate::args::{Cli, check_dependencies};
 
+    const MAX_WORDS: usize = 1200;
     const SCREEN_LINES: usize = 40;
     const SCREEN_COLUMNS: usize = 80;
     /// The terminal width that turns off clap's wrapping.
@@ -80,7 +159,8 @@ mod tests {
 
     fn help(command: &str, flag: &str, columns: usize) -> String {
         let words = command.split(' ').chain([flag]);
-        let error = Cli::command().term_width(columns).try_get_matches_from(words).unwrap_err();
+        let root = arrange(Cli::command().term_width(columns));
+        let error = root.try_get_matches_from(words).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::DisplayHelp, "{command} {flag}");
         error.to_string()
     }
@@ -122,6 +202,46 @@ mod tests {
             assert!(text.lines().all(fits), "a line is too long:\n{text}");
             assert_eq!(text.lines().last(), Some(LAST_LINE), "{command}");
         }
+    }
+
+    #[test]
+    fn long_help_has_a_limited_number_of_words() {
+        for command in all_commands() {
+            let words = help(&command, "--help", UNLIMITED).split_whitespace().count();
+            assert!(words <= MAX_WORDS, "{command} has {words} words");
+        }
+    }
+
+    #[test]
+    fn option_has_at_most_two_sentences_after_its_summary() {
+        for option in Cli::command().get_subcommands().flat_map(Command::get_arguments) {
+            let text = option.get_long_help().map_or_default(ToString::to_string);
+            let sentence_breaks = text.matches(". ").count() + text.matches(".\n").count();
+            assert!(sentence_breaks <= 1, "{text}");
+        }
+    }
+
+    #[test]
+    fn every_subcommand_is_in_one_group() {
+        let root = Cli::command();
+        let mut all: Vec<_> = root.get_subcommands().map(Command::get_name).collect();
+        let mut grouped = GROUPS.map(|(_, names)| names).concat();
+        all.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, all);
+    }
+
+    #[test]
+    fn global_options_are_explained_once() {
+        let mut explaining = all_commands();
+        explaining
+            .retain(|command| help(command, "--help", UNLIMITED).contains("--store-option <"));
+        assert_eq!(explaining, ["leaselock"]);
+    }
+
+    #[test]
+    fn short_help_of_each_has_the_way_to_see_why_an_item_failed() {
+        assert!(help("leaselock each", "-h", UNLIMITED).contains("--keep-stderr"));
     }
 
     #[test]

@@ -7,6 +7,8 @@ use super::{Cli, Command, quoted, words};
 use crate::output::exit::{self, CliError};
 use crate::output::{format, redact};
 
+const HOW_TO_RUN: &str = "write `leaselock run LOCK -- CMD`";
+
 /// Returns a replacement for clap's error, if that would be misleading. For example, clap suggests
 /// putting `--` before any unknown option, which would turn the option into the command to run.
 pub(crate) fn explain(error: &clap::Error) -> Option<CliError> {
@@ -55,13 +57,23 @@ pub(crate) fn explain(error: &clap::Error) -> Option<CliError> {
     if error.kind() == ErrorKind::UnknownArgument && !unknown.starts_with('-') {
         return None;
     }
-    let hint = hint_for_unknown(&unknown)?;
+    // In `leaselock backup -- ./job`, the unknown word is the lock.
+    let lacks_run = error.kind() == ErrorKind::InvalidSubcommand
+        && words.iter().any(|word| word == "--")
+        && likely_subcommands(error).is_empty();
+    let hint = hint_for_unknown(&unknown).or(lacks_run.then_some(HOW_TO_RUN))?;
     Some(CliError::new(exit::USAGE, format!("there is no {what} {unknown}")).hint(hint))
 }
 
-/// Removes clap's suggestions for an unknown option, unless they're very likely to be right. clap
-/// offers any option with similar letters, such as `--once` for `--force`.
+/// Removes clap's suggestions for an unknown word, unless they're very likely to be right. clap
+/// offers anything with similar letters, such as `--once` for `--force`, or `break` for `backup`.
 pub(crate) fn remove_misleading_tips(error: &mut clap::Error) {
+    let likely = likely_subcommands(error);
+    error.remove(ContextKind::SuggestedSubcommand);
+    if !likely.is_empty() {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(likely));
+    }
+
     if error.kind() != ErrorKind::UnknownArgument {
         return;
     }
@@ -70,13 +82,10 @@ pub(crate) fn remove_misleading_tips(error: &mut clap::Error) {
     let takes_any_text =
         text_of(ContextKind::Usage).is_some_and(|usage| usage.contains("leaselock escape "));
 
-    if let Some(similar) = text_of(ContextKind::SuggestedArg) {
-        let is_typo = strsim::osa_distance(&typed, &similar) <= 1;
-        if !is_typo && !similar.starts_with(&typed) {
-            error.remove(ContextKind::SuggestedArg);
-            // The usage line includes the suggestion too.
-            error.remove(ContextKind::Usage);
-        }
+    if text_of(ContextKind::SuggestedArg).is_some_and(|similar| !is_slip(&typed, &similar)) {
+        error.remove(ContextKind::SuggestedArg);
+        // The usage line includes the suggestion too.
+        error.remove(ContextKind::Usage);
     }
 
     // clap has two other tips: that a subcommand has a similar option, and to put `--` before the
@@ -134,13 +143,31 @@ pub(super) fn with_missing_dashes(words: &[String]) -> Option<String> {
     Some(format!("leaselock {ours} -- {}", command.join(" ")))
 }
 
+/// Returns those of clap's suggestions for an unknown subcommand that the user probably meant.
+fn likely_subcommands(error: &clap::Error) -> Vec<String> {
+    let Some(ContextValue::Strings(similar)) = error.get(ContextKind::SuggestedSubcommand) else {
+        return Vec::new();
+    };
+    let typed = error.get(ContextKind::InvalidSubcommand).map_or_default(ToString::to_string);
+    similar.iter().filter(|name| is_slip(&typed, name)).cloned().collect()
+}
+
+/// Whether `typed` is `meant` with one typo, or the start of it.
+fn is_slip(typed: &str, meant: &str) -> bool {
+    strsim::osa_distance(typed, meant) <= 1 || meant.starts_with(typed)
+}
+
 /// Returns our equivalent of a subcommand or option that users know from other tools.
 fn hint_for_unknown(unknown: &str) -> Option<&'static str> {
     Some(match unknown {
         "once" | "once-per" | "cron" | "schedule" => {
             "write `leaselock run --once KEY -- CMD`, or --once-per SCHEDULE instead of --once"
         }
-        "lock" | "exec" => "write `leaselock run LOCK -- CMD`",
+        "lock" | "exec" => HOW_TO_RUN,
+        "pause" | "resume" => {
+            "to pause a job on all hosts, run `leaselock acquire --ttl 8h --handle FILE JOB`, and \
+             to resume it, `leaselock release --handle FILE`"
+        }
         "log" | "logs" => {
             "`history LOCK` lists the past runs, and `show LOCK` prints what --keep-stderr has kept"
         }

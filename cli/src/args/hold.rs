@@ -19,9 +19,8 @@ pub(crate) struct HoldArgs {
 
     /// Wait in FIFO order
     ///
-    /// By default, a waiter joins the queue only once it notices other waiters, or after half its
-    /// --ttl. If the order matters, pass --fair to every command. --shared, --exclusive and --limit
-    /// always queue. Queueing requires list and delete permissions.
+    /// Otherwise a plain lock's waiter queues only once it notices other waiters, or after half its
+    /// --ttl. Pass it to every command, and allow listing and deleting in the store.
     #[arg(long, help_heading = help::BUSY)]
     pub(crate) fair: bool,
 
@@ -72,8 +71,8 @@ pub(crate) struct HoldArgs {
 
     /// The name of the lock, such as etl/nightly
     ///
-    /// If you name several locks, you get all of them or none. They must be plain locks in the same
-    /// store. They are acquired in sorted order, so two commands cannot deadlock.
+    /// If you name several plain locks in one store, you get all of them or none. They are acquired
+    /// in sorted order, so two commands cannot deadlock.
     #[arg(value_name = "LOCK", required = true)]
     pub(crate) locks: Vec<String>,
 }

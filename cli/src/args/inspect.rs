@@ -28,7 +28,7 @@ pub(crate) struct LsArgs {
     ///
     /// This includes free locks and idle keys. Older records are not read, so it can miss a lock
     /// that is held with a long TTL or by more than four holders, because such a record is rarely
-    /// written. To see how the holds ended, use `history --since`.
+    /// written.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) since: Option<Duration>,
     /// Print only the names, in use or not (fastest)
@@ -39,14 +39,13 @@ pub(crate) struct LsArgs {
     /// List queued waiters and who blocks them
     ///
     /// Without --fair, a waiter for a plain lock may take half its TTL to join the queue. The list
-    /// does not include waiters for a --once key or a quorum lock, or `elect` standbys. A waiter
-    /// that runs inside a scheduled job is shown with that job's name.
+    /// does not include waiters for a --once key or a quorum lock, or `elect` standbys.
     #[arg(long, conflicts_with_all = ["all", "once", "failed", "since", "names"])]
     pub(crate) waiters: bool,
     /// Print a JSON line per lock, including free locks
     ///
-    /// Keys are included while their work is running. With --names, each line has only the fields
-    /// name and last_modified. With --waiters, only locks that have waiters are printed.
+    /// With --names, each line has only the fields name and last_modified. With --waiters, only
+    /// locks that have waiters are printed.
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -69,8 +68,6 @@ pub(crate) struct HistoryArgs {
     /// List what has run within DUR, such as 12h
     ///
     /// This covers every lock and key whose name starts with LOCK, or all of them if you omit LOCK.
-    /// A lock's history keeps 16 holds, including its last failure and its last success. You get a
-    /// warning about each lock whose history does not go back far enough.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) since: Option<Duration>,
     /// Print one JSON object
@@ -88,26 +85,20 @@ pub(crate) struct StatusArgs {
     pub(crate) names: Vec<String>,
     /// How late a job may start or finish
     ///
-    /// The default is 1h or half a period, whichever is shorter. This option is ignored with
-    /// --succeeded-within. It applies to every job checked, so check a job that needs longer
-    /// separately.
+    /// The default is 1h or half a period, whichever is shorter. It applies to every job checked,
+    /// so check a job that needs longer separately.
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) grace: Option<Duration>,
     /// Maximum age of each NAME's last success
     ///
-    /// Only this age is then checked, so a scheduled job may fail occasionally. Jobs without a
-    /// schedule require this option. Allow for the interval between runs and for variation in their
-    /// duration: for example, use 26h for a daily job. For a --once key, a plain `run` of the same
-    /// name does not count as a success.
-    ///
-    /// Keep this age below the --older-than that you pass to `prune`, or give the job a schedule.
-    /// Pruning deletes the only evidence that an unscheduled job succeeded.
+    /// Only this age is then checked, and --grace is ignored, so a scheduled job may fail
+    /// occasionally. Jobs without a schedule require this option.
     #[arg(long, value_name = "DUR", value_parser = duration, requires = "names")]
     pub(crate) succeeded_within: Option<Duration>,
     /// Check that LOCK is not held for longer than DUR
     ///
     /// Repeat this option for several locks. With this option or --has-leader, only the jobs that
-    /// you name are checked. Pass '' as the NAME to check all jobs too.
+    /// you name are checked, so pass '' as the NAME to check all jobs too.
     #[arg(long, value_name = "LOCK=DUR", value_parser = lock_and_limit)]
     pub(crate) held_at_most: Vec<(String, Duration)>,
     /// Check that ELECTION has a leader

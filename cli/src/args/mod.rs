@@ -55,7 +55,7 @@ pub(crate) fn parse() -> Result<(Cli, ArgMatches), clap::Error> {
     let matches = match GlobalArgs::augment_args(only_run).try_get_matches() {
         Ok(matches) => matches,
         // Another subcommand, `--version`, a request for help, or a usage error.
-        Err(_) => Cli::command().try_get_matches()?,
+        Err(_) => help::arrange(Cli::command()).try_get_matches()?,
     };
     Ok((Cli::from_arg_matches(&matches)?, matches))
 }
@@ -117,7 +117,7 @@ fn words() -> Vec<String> {
 // text that `main` searches it for.
 #[cfg_attr(windows, command(bin_name = "leaselock"))]
 #[command(after_help = help::short!("leaselock"))]
-#[command(after_long_help = help::long!("leaselock", "exit_codes"))]
+#[command(after_long_help = help::long!("leaselock"))]
 #[command(disable_help_flag = true, disable_version_flag = true, args = help::flags())]
 #[command(arg_required_else_help = true, propagate_version = true)]
 pub(crate) struct Cli {
@@ -190,7 +190,7 @@ pub(crate) enum Command {
     ///
     /// leaselock waits for the lock, runs your command (CMD), and releases the lock when CMD exits.
     /// While CMD runs, leaselock renews the lease, and stops CMD if the lease is lost.
-    #[command(after_help = help::short!("run"), after_long_help = help::long!("run", "exit_codes"))]
+    #[command(after_help = help::short!("run"), after_long_help = help::long!("run"))]
     Run(Box<RunArgs>),
     /// Run a service on one of many hosts, with the others on standby
     ///
@@ -272,8 +272,9 @@ pub(crate) enum Command {
     Retire(RetireArgs),
     /// Take a lock away from its holder, such as a hung job
     ///
-    /// The holder notices the break at its next renewal, and stops. The lock stays busy until the
-    /// holder has stopped or its lease expires, so that the next job does not overlap with it.
+    /// The holder is told to stop at its next renewal. The lock stays busy until the holder has
+    /// stopped or its lease expires. `leaselock run` stops its command in time, but a program that
+    /// uses a library may keep running and overlap with the next job, so kill it first.
     ///
     /// A break never erases a key's success. Use `leaselock forget` for that.
     ///

@@ -25,9 +25,6 @@ pub(crate) struct BreakArgs {
     ///
     /// If the lock's record is unreadable, this replaces it and frees the lock immediately, even if
     /// a newer version of leaselock or another tool holds it.
-    ///
-    /// If nobody holds the lock, this empties its queue, where a dead job can block others for up
-    /// to a minute. Live jobs rejoin the queue.
     #[arg(long)]
     pub(crate) force: bool,
     /// Free the lock now (only for a dead holder or a pause)

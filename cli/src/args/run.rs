@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::builder::ArgPredicate;
-use clap::{ArgGroup, Args};
+use clap::{ArgGroup, Args, ValueHint};
 
 use super::help;
 use super::shared::{BusyArgs, KeyArgs, OnLost, OwnerArgs, ScheduleArgs, StopArgs};
@@ -26,9 +26,8 @@ pub(crate) struct RunArgs {
 
     /// Wait in FIFO order
     ///
-    /// By default, a waiter joins the queue only once it notices other waiters, or after half its
-    /// --ttl. If the order matters, pass --fair to every command. --shared, --exclusive and --limit
-    /// always queue. Queueing requires list and delete permissions.
+    /// Otherwise a plain lock's waiter queues only once it notices other waiters, or after half its
+    /// --ttl. Pass it to every command, and allow listing and deleting in the store.
     #[arg(long, help_heading = help::BUSY)]
     pub(crate) fair: bool,
 
@@ -46,12 +45,8 @@ pub(crate) struct RunArgs {
 
     /// If CMD fails or is stopped, store its stderr tail
     ///
-    /// `leaselock show` then prints the last 4 KiB of stderr on any host, including any secrets in
-    /// it. Nothing is stored if stderr is a terminal.
-    ///
-    /// stdout and stderr lines can be reordered in a combined log. If CMD logs to stdout, use
-    /// `sh -c 'exec prog 1>&2'`. Never redirect data this way, because CMD would not notice a
-    /// failed write [env: LEASELOCK_KEEP_STDERR]
+    /// `leaselock show` then prints the last 4 KiB on any host, including any secrets in it.
+    /// Nothing is stored if stderr is a terminal [env: LEASELOCK_KEEP_STDERR]
     #[arg(long, hide_short_help = true)]
     pub(crate) keep_stderr: bool,
 
@@ -98,20 +93,21 @@ pub(crate) struct RunArgs {
 
     /// At the end, print a JSON report to stderr
     ///
-    /// Use the `outcome` field to tell CMD's exit codes from leaselock's: it is `completed` if CMD
-    /// ran to completion under the lock. Other fields are token, exit_code, waited_ms and held_ms.
+    /// Its `outcome` tells CMD's exit codes from leaselock's: it is `completed` if CMD ran to
+    /// completion under the lock.
     #[arg(long)]
     pub(crate) json: bool,
 
     /// The name of the lock, such as etl/nightly
     ///
-    /// If you name several locks, you get all of them or none. They must be plain locks in the same
-    /// store. They are acquired in sorted order, so two commands cannot deadlock.
+    /// If you name several plain locks in one store, you get all of them or none. They are acquired
+    /// in sorted order, so two commands cannot deadlock.
     #[arg(value_name = "LOCK", required = true)]
     pub(crate) locks: Vec<String>,
 
     /// The command to run; for |, && or >, use bash -euo pipefail -c '…'
     #[arg(last = true, required = true, value_name = "CMD")]
+    #[arg(value_hint = ValueHint::CommandWithArguments)]
     pub(crate) command: Vec<OsString>,
 
     // Not a command-line option. Set by `elect`.
@@ -138,10 +134,7 @@ pub(crate) struct ElectArgs {
     /// CMD's grace period between SIGTERM and SIGKILL
     ///
     /// The default is a sixth of --ttl, up to 5s. The maximum is a third of --ttl, so 20s requires
-    /// --ttl 60s.
-    ///
-    /// When leaselock forwards a SIGTERM to a script, the script's child processes get SIGTERM
-    /// after three quarters of this period [env: LEASELOCK_KILL_GRACE]
+    /// --ttl 60s [env: LEASELOCK_KILL_GRACE]
     #[arg(long, value_name = "DUR", value_parser = duration)]
     #[arg(help_heading = help::STOP, hide_short_help = true)]
     pub(crate) kill_grace: Option<Duration>,
@@ -159,5 +152,6 @@ pub(crate) struct ElectArgs {
 
     /// The command to run; for |, && or >, use bash -euo pipefail -c '…'
     #[arg(last = true, required = true, value_name = "CMD")]
+    #[arg(value_hint = ValueHint::CommandWithArguments)]
     pub(crate) command: Vec<OsString>,
 }

@@ -66,13 +66,8 @@ pub(crate) struct OwnerArgs {
 
     /// Free a busy lock immediately if this shell command reports its holder dead
     ///
-    /// CHECK receives the holder as JSON on stdin, with the fields owner.label, owner.host,
-    /// owner.note and token. For a waiter ahead of you in the queue, token is 0. To free the lock,
-    /// CHECK prints `gone` and exits with 0. It must be certain, because a live holder would
-    /// overlap with the next one.
-    ///
-    /// CHECK first runs after 0.25s of waiting, and then with exponential backoff up to 30s. With
-    /// --no-wait, it runs once. It is killed if it takes more than 30s. For example:
+    /// CHECK receives the holder as JSON on stdin, and frees the lock by printing `gone` and
+    /// exiting with 0. It must be certain, because a live holder would overlap with the next one:
     ///
     /// --owner "$JOB" --dead-if './job-has-ended && echo gone'
     #[arg(long, value_name = "CHECK")]
@@ -103,11 +98,8 @@ pub(crate) struct StopArgs {
 
     /// CMD's grace period between SIGTERM and SIGKILL
     ///
-    /// The default is a sixth of --ttl, up to 5s. The maximum is a third of --ttl, so 20s requires
-    /// --ttl 60s. If --max-hold is shorter than --ttl, both are based on --max-hold instead.
-    ///
-    /// When leaselock forwards a SIGTERM to a script, the script's child processes get SIGTERM
-    /// after three quarters of this period [env: LEASELOCK_KILL_GRACE]
+    /// The default is a sixth of --ttl (or of a shorter --max-hold), up to 5s. The maximum is a
+    /// third, so 20s requires --ttl 60s [env: LEASELOCK_KILL_GRACE]
     #[arg(long, value_name = "DUR", value_parser = duration)]
     #[arg(help_heading = help::STOP, hide_short_help = true)]
     pub(crate) kill_grace: Option<Duration>,
@@ -142,10 +134,11 @@ pub(crate) struct KeyArgs {
     #[arg(help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) retention: TimeLimit,
 
-    /// Give up after N attempts [default: no limit]
+    /// Give up after N attempts, one per call
     ///
-    /// Every attempt that fails, crashes or is stopped counts. After N of them, calls exit with 123
-    /// until you raise N or run `leaselock forget`. With --once-per, each period gets N attempts.
+    /// Every attempt that fails, crashes or is stopped counts. After N (per period, with
+    /// --once-per), calls exit with 123 until you raise N or run `leaselock forget`
+    /// [default: no limit]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(help_heading = help::ONCE)]
     pub(crate) max_attempts: Option<u32>,
@@ -157,9 +150,8 @@ pub(crate) struct KeyArgs {
 
     /// Exit with 65 if the key already succeeded with a different TEXT
     ///
-    /// Use this to catch a key that is reused for a different request, such as another amount. Only
-    /// a hash of TEXT is stored. If TEXT is a JSON object or array, whitespace and member order are
-    /// ignored. A bare amount is compared as text, so 10.00 differs from 10.
+    /// This catches a key that is reused for another request. JSON objects and arrays are compared
+    /// by value, but anything else as text, so 10.00 differs from 10.
     #[arg(long, value_name = "TEXT", value_parser = not_empty, allow_hyphen_values = true)]
     #[arg(help_heading = help::ONCE, hide_short_help = true)]
     pub(crate) fingerprint: Option<String>,
@@ -178,12 +170,8 @@ pub(crate) struct ScheduleArgs {
     /// Like --once, but per period, such as @daily
     ///
     /// SCHEDULE can also be a cron expression such as '30 1 * * *', or a duration such as 10m. A
-    /// success counts until the next scheduled time, and runs never overlap. Missed periods cause a
-    /// warning, but are not backfilled.
-    ///
-    /// A call that starts slightly early (by at most 30s, and at most a tenth of the period) waits
-    /// for the scheduled time, even with --no-wait. A call that is still waiting when its period
-    /// ends exits with 75.
+    /// success counts until the next scheduled time, and missed periods cause a warning but are not
+    /// backfilled.
     #[arg(long, value_name = "SCHEDULE", group = "kind", conflicts_with = "retention")]
     #[arg(help_heading = help::ONCE)]
     once_per: Option<String>,

@@ -206,10 +206,14 @@ mod tests {
 
     #[test]
     fn settings_and_the_environment_of_cmd_have_different_variables() {
+        let page = include_str!("../../../docs/reference/run.md");
+        let table: Vec<_> = page.lines().filter(|line| line.starts_with("| `LEASELOCK_")).collect();
+        assert!(!table.is_empty());
+
         // `store` is the exception, because the child is given the same store.
         for key in KEYS.iter().filter(|key| key.name != STORE) {
-            let given = format!("\n  {} ", key.variable());
-            assert!(!include_str!("../args/help/run.txt").contains(&given), "{given}");
+            let given = format!("`{}`", key.variable());
+            assert!(!table.iter().any(|row| row.contains(&given)), "{given}");
         }
     }
 

@@ -1,7 +1,7 @@
 //! Exit codes, and the error type that carries them.
 //!
 //! `run` passes its child's exit code through, so our own codes must be ones that programs rarely
-//! use. Most come from `sysexits.h`. Scripts depend on them, and `--help` lists them.
+//! use. Most come from `sysexits.h`. Scripts depend on them, and the manual lists them.
 
 use leaselock::{Error, ErrorKind};
 
@@ -186,8 +186,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn help_has_every_code() {
-        let help = include_str!("../args/help/exit_codes.txt");
+    fn manual_has_every_code() {
+        let page = include_str!("../../../docs/reference/run.md");
         for code in [
             BUSY,
             LOST,
@@ -201,7 +201,7 @@ mod tests {
             DENIED,
             CONFIGURATION,
         ] {
-            assert!(help.contains(&format!("\n  {code} ")), "{code} is missing");
+            assert!(page.contains(&format!("\n| {code} ")), "{code} is missing");
         }
         assert_eq!(for_signal(15), 143);
     }

@@ -1,5 +1,5 @@
 //! The `LEASELOCK_*` variables that tell the child about its locks and stores. They are documented
-//! for users in `leaselock run --help`.
+//! for users in `docs/reference/run.md`.
 //!
 //! Unless noted otherwise, a variable that doesn't apply is removed rather than left alone. We may
 //! be nested in another `leaselock run`, and our child would mistake the outer values for its own.

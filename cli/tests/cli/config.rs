@@ -353,7 +353,7 @@ fn empty_variables_and_an_empty_store_count_as_unset() {
 fn help_has_the_variables() {
     let home = Home::new();
     for (command, keys) in [("run", &SAMPLES[..]), ("ls", &SAMPLES[..3]), ("ls", &SAMPLES[8..])] {
-        let text = stdout(&home.output(&[command, "--help"]));
+        let text = stdout(&home.output(&["--help"])) + &stdout(&home.output(&[command, "--help"]));
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         for sample in keys {
             assert!(text.contains(&format!("[env: {}]", sample.variable)), "{text}");

@@ -86,18 +86,18 @@ fn watchdog_deletes_no_file_in_the_directory_of_another_user() {
 
 const REMOVE_DIRECTORY: &str = r#"rmdir "${LEASELOCK_DONE_FILE%/*}""#;
 
-/// Returns the two texts that document the done file: its page and `run --help`.
-fn documents() -> [String; 2] {
+/// Returns the page that documents the done file.
+fn page() -> String {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/concepts/finished.md");
-    [fs::read_to_string(page).unwrap(), stdout(&Sandbox::new().output(&["run", "--help"]))]
+    fs::read_to_string(page).unwrap()
 }
 
 /// Extracts the script that `text` recommends, and substitutes `work` for its program.
 fn recommended(text: &str, work: &str) -> String {
     let line = text.lines().find(|line| line.contains("touch \"$LEASELOCK_DONE_FILE"));
     let script = line.expect(text).split('\'').nth(1).unwrap();
-    let program = ["./pay.sh", "./pay"].into_iter().find(|name| script.contains(name));
-    script.replace(program.expect(script), &format!("{{ {work}; }}"))
+    assert!(script.contains("./pay.sh"), "{script}");
+    script.replace("./pay.sh", &format!("{{ {work}; }}"))
 }
 
 /// Runs `script` through `starter` twice under the same key, and returns the combined stdout.
@@ -112,16 +112,15 @@ fn call_twice(starter: &[&str], script: &str) -> String {
 
 #[test]
 fn documented_form_fails_only_if_its_work_does() {
-    for text in documents() {
-        let pay = recommended(&text, "echo paid");
-        assert_eq!(call_twice(&["env", "LEASELOCK_DONE_FILE="], &pay), "paid\n");
+    let text = page();
+    let pay = recommended(&text, "echo paid");
+    assert_eq!(call_twice(&["env", "LEASELOCK_DONE_FILE="], &pay), "paid\n");
 
-        let cleaned = recommended(&text, &format!("echo paid; {REMOVE_DIRECTORY}"));
-        assert_eq!(call_twice(&[], &cleaned), "paid\n");
+    let cleaned = recommended(&text, &format!("echo paid; {REMOVE_DIRECTORY}"));
+    assert_eq!(call_twice(&[], &cleaned), "paid\n");
 
-        let failing = recommended(&text, "echo declined; false");
-        assert_eq!(call_twice(&[], &failing), "declined\ndeclined\n");
-    }
+    let failing = recommended(&text, "echo declined; false");
+    assert_eq!(call_twice(&[], &failing), "declined\ndeclined\n");
 }
 
 #[test]
@@ -129,9 +128,8 @@ fn documented_form_fails_only_if_its_work_does() {
 fn no_documented_form_pays_twice_as_another_user() {
     require_root();
     let other_user = ["setpriv", "--reuid=65534", "--clear-groups"];
-    for text in documents() {
-        assert_eq!(call_twice(&other_user, &recommended(&text, "echo paid")), "paid\n");
-    }
+    let text = page();
+    assert_eq!(call_twice(&other_user, &recommended(&text, "echo paid")), "paid\n");
 }
 
 /// Runs the CLI with nine items on stdin, in a container where `folders` are read-only.

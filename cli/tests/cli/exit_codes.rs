@@ -1,4 +1,4 @@
-//! Tests for the exit codes that `--help` documents.
+//! Tests for the exit codes that the manual documents.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -195,17 +195,22 @@ fn missing_cmd_is_127_and_a_plain_file_126() {
 }
 
 #[test]
-fn help_has_all_exit_codes() {
+fn man_pages_have_the_exit_codes() {
     let sandbox = Sandbox::new();
-    for arguments in [&["--help"][..], &["run", "--help"], &["help", "run"]] {
+    for arguments in [&["man"][..], &["man", "run"]] {
         let output = sandbox.output(arguments);
         assert_code(&output, 0);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         for code in [75, 120, 121, 64, 69, 77, 78, 126] {
-            assert!(text.contains(&format!("\n  {code}")), "{code} is not in {arguments:?}");
+            assert!(text.contains(&format!(".TP\n{code}")), "{code} is not in {arguments:?}");
         }
     }
-    for arguments in [&["--version"][..], &["run", "-V"], &["run", "-h"]] {
+}
+
+#[test]
+fn help_and_version_exit_with_0() {
+    let sandbox = Sandbox::new();
+    for arguments in [&["--version"][..], &["run", "-V"], &["run", "-h"], &["help", "run"]] {
         assert_code(&sandbox.output(arguments), 0);
     }
 }

@@ -75,6 +75,61 @@ fn unknown_option_gets_a_tip_only_for_a_slip() {
 }
 
 #[test]
+fn unknown_command_gets_a_tip_only_for_a_slip() {
+    let sandbox = Sandbox::new();
+    for (line, expected) in [
+        ("backup -- ./job.sh", "`leaselock run LOCK -- CMD`"),
+        ("backup", "unrecognized subcommand"),
+        ("pause nightly", "`leaselock acquire "),
+    ] {
+        let text = says(&sandbox, line, 64, expected);
+        assert!(!text.contains("tip:"), "{line}: {text}");
+    }
+    says(&sandbox, "runn a -- true", 64, "'run'");
+    says(&sandbox, "hist a", 64, "'history'");
+}
+
+#[test]
+fn run_says_that_each_call_makes_one_attempt() {
+    let sandbox = Sandbox::new();
+    let line = "run --once --max-attempts 2 a -- false";
+    says(&sandbox, line, 1, "attempt 1 of 2 did not succeed; call again");
+    says(&sandbox, line, 1, "attempt 2 of 2 did not succeed; no attempts are left");
+    says(&sandbox, line, 123, "gave up");
+
+    for line in ["-q run --once --max-attempts 2 b -- false", "run --once c -- false"] {
+        assert_eq!(says(&sandbox, line, 1, ""), "");
+    }
+}
+
+#[test]
+fn bash_completes_the_program_after_the_dashes() {
+    let script = stdout(&Sandbox::new().output(&["completions", "bash"]));
+    for (line, word, expected) in [("run a --", "ech", "echo"), ("run a", "--tt", "--ttl")] {
+        let completion = format!(
+            r#"COMP_WORDS=(leaselock {line} {word}); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1))
+            _leaselock_or_program leaselock {word} {}; printf '%s\n' "${{COMPREPLY[@]}}""#,
+            line.rsplit(' ').next().unwrap()
+        );
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, format!("{script}\n{completion}")).unwrap();
+        let output = std::process::Command::new("bash").arg(file.path()).output().unwrap();
+        assert!(stdout(&output).lines().any(|found| found == expected), "{output:?}");
+    }
+}
+
+#[test]
+fn break_warns_of_libraries_and_a_loss_names_its_lock_once() {
+    let sandbox = Sandbox::new();
+    says(&sandbox, "acquire --ttl 1h --handle lease.json orders", 0, "");
+    says(&sandbox, "break --force orders", 0, "a library may keep running");
+    for (line, code) in [("renew --handle lease.json", 120), ("release --handle lease.json", 121)] {
+        let text = says(&sandbox, line, code, "broken");
+        assert_eq!(text.matches("orders").count(), 1, "{text}");
+    }
+}
+
+#[test]
 fn line_for_flock_leads_to_its_page() {
     let sandbox = Sandbox::new();
     let page = "docs/tasks/migrating.md";

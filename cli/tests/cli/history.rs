@@ -93,6 +93,14 @@ fn completions_and_manual_pages_know_every_command() {
     for text in ["Exit with N instead of 75", "Skip the store check", ".SH \"EXIT CODES\""] {
         assert!(page.contains(text), "{text} is not in {page}");
     }
+    // It also includes the manual's passages, without their Markdown.
+    for text in [".SH SIGNALS", "LEASELOCK_TOKEN", "mpirun"] {
+        assert!(page.contains(text), "{text} is not in {page}");
+    }
+    for markup in ["](", "**", "```", "<!", "\n| ", "\n#"] {
+        assert!(!page.contains(markup), "{markup} is in {page}");
+    }
+    assert!(stdout(&sandbox.output(&["man", "each"])).contains("spreadsheet"));
     let output = sandbox.output(&["man", "walk"]);
     assert_code(&output, 64);
     assert!(stderr(&output).contains("walk"), "{}", stderr(&output));
