@@ -539,7 +539,7 @@ class TestDurable(Runtime):
         (self.folder / "hold").unlink()
 
         execution.pass_steps("give-up")
-        execution.expect_end("FAILED", "the lease is lost")
+        execution.expect_end("FAILED", " is lost: ")
         expect(self.runs(), ["migrate", "deploy"], "the runs")
 
     def test_release_that_keeps_failing_does_not_fail_finished_work(self):
