@@ -164,7 +164,7 @@ fn hint_for_unknown(unknown: &str) -> Option<&'static str> {
             "write `leaselock run --once KEY -- CMD`, or --once-per SCHEDULE instead of --once"
         }
         "lock" | "exec" => HOW_TO_RUN,
-        "pause" | "resume" => {
+        "pause" | "unpause" | "resume" => {
             "to pause a job on all hosts, run `leaselock acquire --ttl 8h --handle FILE JOB`, and \
              to resume it, `leaselock release --handle FILE`"
         }

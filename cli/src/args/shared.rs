@@ -66,8 +66,8 @@ pub(crate) struct OwnerArgs {
 
     /// Free a busy lock immediately if this shell command reports its holder dead
     ///
-    /// CHECK receives the holder as JSON on stdin, and frees the lock by printing `gone` and
-    /// exiting with 0. It must be certain, because a live holder would overlap with the next one:
+    /// CHECK reads the holder on stdin, as `show --json` prints it, and frees the lock by printing
+    /// `gone` and exiting with 0. It must be certain, or a live holder overlaps with the next one:
     ///
     /// --owner "$JOB" --dead-if './job-has-ended && echo gone'
     #[arg(long, value_name = "CHECK")]

@@ -199,7 +199,10 @@ fn describe_outcome(
 
     // The entry is already gone only with `--now`, or if its lease was over.
     let Some(ttl) = outcome.pending else {
-        return format!("{who} lost the lock{others}{repaired}; {state}");
+        return format!(
+            "{who} lost the lock{others}{repaired}; {state}\n\
+             If it is alive and uses a library, it may keep running."
+        );
     };
     // A pending break leaves the entry in the record, so `state` would only repeat this holder.
     let left = times::duration(after.and_then(time_until_free).unwrap_or(ttl));

@@ -127,6 +127,8 @@ fn break_warns_of_libraries_and_a_loss_names_its_lock_once() {
         let text = says(&sandbox, line, code, "broken");
         assert_eq!(text.matches("orders").count(), 1, "{text}");
     }
+    says(&sandbox, "acquire --ttl 1h stock", 0, "");
+    says(&sandbox, "break --force --now stock", 0, "a library, it may keep running");
 }
 
 #[test]
