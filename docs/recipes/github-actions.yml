@@ -2,6 +2,7 @@
 #
 # - Instead of using stored access keys, a job can authenticate with OIDC (see docs/reference/credentials.md).
 # - Don't add --keep-stderr, because it would store the output before GitHub has masked any secrets.
+# - Keep Terraform's own state locking on, because nothing stops an apply that has lost this lock from saving its state.
 # - If you split the deployment into `leaselock acquire`, other steps and `leaselock release`, nothing renews the lease.
 #   Give each step a timeout, and make --ttl longer than their sum. Set --wait well above the TTL, to outlast a dead
 #   runner's lease. Don't release the lock after a cancellation or timeout, because the step's processes may still be

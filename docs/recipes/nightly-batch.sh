@@ -5,6 +5,11 @@
 # `nightly/web-1`, with the same schedule and prefix. Two nights can then overlap, so the work should lock what it
 # replaces, as delta_load.py does.
 #
+# The job never returns to an earlier night. To finish one, find its prefix with `leaselock history --since 30d import/`,
+# and run that night's list under the job's lock:
+#
+#     leaselock run --max-hold 8h nightly -- leaselock each --retention 30d import/PERIOD -- ./load.sh <old-list
+#
 # Without a retention, records are kept forever. With one, `prune` reduces an old batch to one small record:
 #
 #     leaselock prune import/ --older-than 30d --also payloads,crashes
