@@ -105,7 +105,9 @@ fn add_hint_if_done(refusal: CliError, info: &LockInfo) -> CliError {
 /// answer is yes, and `None` otherwise.
 async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>, CliError> {
     // In a script, the prompt would hang or consume a line of the script's input.
-    question::require_terminal(question::TOKEN_HINT)?;
+    question::require_terminal(
+        "pass the token with --expect-token (see `leaselock show`), or --force",
+    )?;
     let info = store.lock(&args.lock).inspect().await?;
     // An unreadable record shows no holders but counts as held, so reporting "not held" would be
     // wrong. It also has no token to confirm.

@@ -5,10 +5,6 @@ use std::io::{self, IsTerminal, Write};
 use crate::output::exit::{self, CliError};
 use crate::output::{format, stderr};
 
-/// How a script confirms a change to one record.
-pub(crate) const TOKEN_HINT: &str =
-    "pass the token with --expect-token (see `leaselock show`), or --force";
-
 /// Fails unless stdin and stderr are both terminals, so that a person can see the prompt and answer
 /// it. In a script we'd otherwise hang, or consume a line of its input as the answer.
 pub(crate) fn require_terminal(hint: &str) -> Result<(), CliError> {

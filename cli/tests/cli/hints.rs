@@ -31,6 +31,17 @@ fn show_and_ls_know_keys() {
 }
 
 #[test]
+fn forget_without_a_terminal_offers_the_token_of_the_success() {
+    let sandbox = Sandbox::new();
+    let run = "-q run --once-per @daily --timezone UTC night -- printenv LEASELOCK_TOKEN";
+    let token = says(&sandbox, run, 0, "");
+    says(&sandbox, "run night -- true", 0, "");
+    let option = format!("--expect-token {}", token.trim());
+    says(&sandbox, "forget night", 64, &option);
+    says(&sandbox, &format!("forget {option} night"), 0, "forgotten");
+}
+
+#[test]
 fn limited_wait_says_that_it_gave_up() {
     let sandbox = Sandbox::new();
     says(&sandbox, "acquire --ttl 1h a", 0, "");

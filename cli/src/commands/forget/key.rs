@@ -143,8 +143,11 @@ pub(super) fn with_user_and_reason(request: Forget, args: &ForgetArgs) -> Forget
 /// Fails without a terminal, because the prompt would hang a script or consume its input. Also
 /// fails if the key has no success, failure or period, since there is then no token to confirm.
 fn confirm(info: &LockInfo) -> Result<Option<FencingToken>, CliError> {
-    question::require_terminal(question::TOKEN_HINT)?;
-    let Some(token) = token_to_expect(info) else {
+    let token = token_to_expect(info);
+    // This isn't always the token that `show` prints first, which may be a later waiter's.
+    let shown = token.map_or_else(|| "TOKEN".to_owned(), |token| token.to_string());
+    question::require_terminal(&format!("pass --expect-token {shown}, or --force"))?;
+    let Some(token) = token else {
         // An unreadable record may well contain a success, and needs an operator's attention. Use a
         // different exit code, so that scripts don't mistake it for "nothing to forget".
         let code = match info.state {
