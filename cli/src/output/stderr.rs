@@ -48,7 +48,7 @@ pub(crate) fn divert(diversion: Option<Diversion>) {
     *DIVERSION.lock().unwrap_or_else(PoisonError::into_inner) = diversion;
 }
 
-/// Like [`write`], but for a whole line of our own, which may be [diverted](divert).
+/// Like [`write()`], but for a whole line of our own, which may be [diverted](divert).
 pub(crate) fn write_message(line: String) {
     if let Some(diversion) = &*DIVERSION.lock().unwrap_or_else(PoisonError::into_inner) {
         return diversion(line);
