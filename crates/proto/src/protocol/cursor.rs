@@ -58,8 +58,8 @@ impl NewCursor {
 
 /// Returns the cursor that the runs of the record's period receive.
 ///
-/// The last success comes first, because older clients advance the period without
-/// [carrying](carry) its cursor.
+/// The last success comes first, because older clients advance the period without carrying its
+/// cursor.
 pub fn received(record: &Record) -> Option<&str> {
     let last_success = record.period.as_ref().and_then(|period| period.last_success.as_ref());
     last_success.and_then(|last| last.done.cursor.as_deref()).or(record.cursor.as_deref())
