@@ -49,7 +49,7 @@ cp "$addon" leaselock.node
 run_tests() { # files…
     echo "-- Node.js $(node --version)"
     # The tests mostly wait, so we can run more of them at once than we have cores.
-    node --test --test-concurrency=6 --test-reporter=dot "$@"
+    node --test --test-concurrency=6 --test-timeout=600000 --test-reporter=dot "$@"
 }
 
 shopt -s extglob

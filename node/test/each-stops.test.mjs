@@ -13,10 +13,13 @@ const PACKAGE = JSON.stringify(createRequire(import.meta.url).resolve("leaselock
 /** No lease expires during a test, so only a release can free an item. */
 const LONG = { ttlMs: 3_600_000 };
 
-/** Blocks the event loop until the item is held, so that the call can't continue. */
-function blockUntilHeld(url, item) {
+/**
+ * Blocks the event loop until the item has been claimed, so that the call can't continue. An unused claim lapses after
+ * a second, so a slow host may never see the item held.
+ */
+function blockUntilClaimed(url, item) {
   const program = `const key = require(${PACKAGE}).open("${url}").once("job/${item}");
-    (async () => { while ((await key.inspect()).state !== "held"); })();`;
+    (async () => { while ((await key.inspect()).state === "absent"); })();`;
   execFileSync(process.execPath, ["-e", program], { timeout: 60_000 });
 }
 
@@ -52,7 +55,7 @@ for (const concurrency of [1, 2]) {
       await until(async () => (await store.once(`job/${concurrency}`).inspect()).state !== "held");
     };
     duringSuccessOf(t, 0, () => {
-      blockUntilHeld(url, concurrency);
+      blockUntilClaimed(url, concurrency);
       controller.abort();
       hasStopped.open();
     });
@@ -99,7 +102,7 @@ test("a worker thread that ends during a success releases the next item", async 
   const worker = new Worker(program, { eval: true, execArgv: [] });
   t.after(() => worker.terminate());
   await until(async () => (await store.once("job/0").inspect()).state === "done");
-  await until(async () => (await store.once("job/1").inspect()).state === "held");
+  await until(async () => (await store.once("job/1").inspect()).state !== "absent");
 
   await worker.terminate();
 

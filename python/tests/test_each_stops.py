@@ -61,7 +61,7 @@ def test_exception_during_a_success_releases_the_next_item(store, monkeypatch, c
         assert item == 0 or is_claimed.wait(PATIENCE)
 
     def stop():
-        eventually("the next item is claimed", lambda: state_of(store, following) == "held")
+        eventually("the next item is claimed", lambda: state_of(store, following) != "absent")
         is_claimed.set()
         # The other slot then has nothing to do but wait for this one.
         eventually("the other item is done", lambda: state_of(store, first[-1]) == "done")
@@ -92,7 +92,7 @@ def test_task_that_stops_during_a_success_releases_the_next_item(store, monkeypa
                 await is_claimed.wait()
 
         def stop():
-            eventually("the next item is claimed", lambda: state_of(store, following) == "held")
+            eventually("the next item is claimed", lambda: state_of(store, following) != "absent")
             is_claimed.set()
             if how == "raise":
                 raise OSError
