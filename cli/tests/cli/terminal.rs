@@ -230,7 +230,8 @@ pub(crate) fn shown(terminal: &mut File, end: &str) -> String {
         let read = terminal.read(&mut more).unwrap();
         text.extend_from_slice(&more[..read]);
     }
-    String::from_utf8(text).unwrap()
+    // The last read may end inside a character.
+    String::from_utf8_lossy(&text).into_owned()
 }
 
 #[test]
