@@ -127,9 +127,14 @@ pinned_maturin=maturin==1.17.3
 
 # Installs the tools that compile release packages. Zig links them for old glibc, musl and other architectures.
 install_build_tools() {
-    local pinned=("$pinned_maturin")
-    [[ $OSTYPE != linux* ]] || pinned+=(cargo-zigbuild==0.24.0 ziglang==0.17.1)
-    from_pypi build-tools "${pinned[@]}"
+    if [[ $OSTYPE == linux* ]]; then
+        from_pypi build-tools "$pinned_maturin" ziglang==0.17.1
+        # This must be the release that maturin has built in. Its number is part of the linker's path, so with another
+        # one the addon couldn't reuse the wheel's build.
+        from_crates cargo-zigbuild 0.25.0
+    else
+        from_pypi build-tools "$pinned_maturin"
+    fi
 }
 
 # Installs the tools that turn the compiled files into packages.
