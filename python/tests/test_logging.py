@@ -12,7 +12,8 @@ from conftest import PATIENCE, unix_only
 
 def output_of(code, *arguments):
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", textwrap.dedent(code), *map(str, arguments)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=3 * PATIENCE)
+    # Filling the log's queue can take 40 s of CPU time in a debug build, on a core that other tests share.
+    done = subprocess.run(command, capture_output=True, text=True, timeout=10 * PATIENCE)
     assert (done.returncode, done.stderr) == (0, "")
     return done.stdout.splitlines()
 
