@@ -562,6 +562,20 @@ def test_hop_limit_is_overcome_with_the_fallback(behind_hop_limit, serve, export
     assert key_of(server.seen[-1]) == "host"
 
 
+@pytest.mark.parametrize("status", [403, 404, 405])
+def test_metadata_service_without_tokens_works_with_the_fallback(status, serve, export):
+    def answer(request):
+        if request.method == "PUT":
+            return (status, "")
+        return (200, "role") if request.url.endswith("security-credentials/") else keys("host")
+
+    server = serve(amazon)
+    export(AWS_EC2_METADATA_DISABLED="false", AWS_METADATA_ENDPOINT="", AWS_IMDSV1_FALLBACK="true")
+    export(AWS_EC2_METADATA_SERVICE_ENDPOINT=serve(answer).url)
+    at(server).lock("x").inspect()
+    assert key_of(server.seen[-1]) == "host"
+
+
 def test_keys_near_their_end_are_not_fetched_for_each_request(serve, export):
     agent = serve(lambda _: keys("agent", seconds=290))
     export(AWS_CONTAINER_CREDENTIALS_FULL_URI=agent.url)
