@@ -22,7 +22,7 @@ small="DuckDB polars"
 # shellcheck disable=SC2046,SC2086
 if [[ $# == 0 ]]; then
     (from_requirements python-tools tests/requirements.txt \
-        mypy==2.4.1 pyright==1.1.414 "$pinned_xdist" deltalake==1.8.0 zarr==3.1.6 \
+        mypy==2.5.0 pyright==1.1.415 "$pinned_xdist" deltalake==1.8.0 zarr==3.1.6 \
         $("$interop/recipe_packages.py" $small))
 fi
 for recipe in "$@"; do
