@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Tests the packaged CLI, wheel and npm packages for one platform, alongside this host's native CLI.
 
-They take locks in a directory store and in each store passed with --store. `./test packages` installs what the emulated
-platforms need. The release workflow runs this script on every real platform, so it depends only on Python, pip, Node.js
-and npm.
+They take locks in a directory store, over TLS, and in each store passed with --store. `./test packages` installs what
+the emulated platforms need. The release workflow runs this script on every real platform, so it depends only on Python,
+pip, Node.js, npm and openssl.
 """
 
 import argparse
@@ -11,6 +11,7 @@ import contextlib
 import json
 import os
 import platform
+import ssl
 import subprocess
 import sys
 import tarfile
@@ -20,6 +21,9 @@ import uuid
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Optional
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "benches"))
+from s3_stub import S3Stub
 
 TARGET = Path(__file__).resolve().parents[2] / "target"
 WORKERS = Path(__file__).resolve().with_name("packed_workers")
@@ -138,6 +142,24 @@ def started(*command):
             process.kill()
 
 
+@contextlib.contextmanager
+def store_over_tls():
+    """Serves a bucket over TLS, and yields its URL. The other suites use builds with another crypto provider."""
+    key, certificate = Path("store.key"), Path("store.pem").resolve()
+    extensions = ["-addext", "basicConstraints=critical,CA:FALSE", "-addext", "subjectAltName=IP:127.0.0.1"]
+    request = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=store", *extensions]
+    run(*request, "-keyout", key, "-out", certificate, stderr=subprocess.DEVNULL)
+    os.environ["AWS_CA_BUNDLE"] = str(certificate)
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate, key)
+    bucket = S3Stub()
+    # Leave each handshake to its connection's thread, so that a slow client doesn't block the others.
+    bucket.socket = context.wrap_socket(bucket.socket, server_side=True, do_handshake_on_connect=False)
+    with bucket:
+        yield bucket.url.replace("http://", "https://")
+
+
 def expect(found, expected):
     assert found == expected, f"expected {expected!r}, found {found!r}"
 
@@ -184,16 +206,18 @@ def main():
     parser.add_argument("--store", action="append", default=[], metavar="URL")
     options = parser.parse_args()
 
-    with tempfile.TemporaryDirectory() as folder, contextlib.chdir(folder):
+    with tempfile.TemporaryDirectory() as folder, contextlib.chdir(folder), store_over_tls() as secure:
         leaselock = unpack_command(options.packages, native().target)
         workers = install(options.packages, PLATFORMS[options.platform])
         Path("locks").mkdir()
-        for store in [Path("locks").resolve().as_uri(), *options.store]:
+        stores = {"a directory": Path("locks").resolve().as_uri(), "TLS": secure}
+        stores |= {store.split("?")[0]: store for store in options.store}
+        for kind, store in stores.items():
             os.environ["LEASELOCK_STORE"] = store
             for language, worker in workers.items():
                 for test in (takes_and_loses_a_lock, runs_once, contends):
                     test(worker, leaselock, f"systems/{uuid.uuid4().hex}")
-                print(f"works on {store.split(':')[0]}: {language}", flush=True)
+                print(f"works on {kind}: {language}", flush=True)
 
 
 main()
