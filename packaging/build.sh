@@ -9,12 +9,9 @@
 # `rustup target add TARGET`. We link with Zig, so any Linux host can compile for any Linux target. Run
 # packaging/pack.sh afterwards.
 #
-# On Linux, the addon reuses the library and dependencies that were compiled for Python. Cargo only reuses them if both
-# builds have the same features, flags and linker. `./test packages` fails if this sharing breaks.
-#
-# The CLI is built separately, because it's statically linked and needs tokio's `signal` feature. That feature keeps a
-# global socket pair, so a forked Python child that closed its inherited file descriptors could no longer start a
-# runtime.
+# Each part is built separately, so that Cargo doesn't merge their features. For example, the CLI needs tokio's `signal`
+# feature. That keeps a global socket pair, so a forked Python child that closed its inherited file descriptors could no
+# longer start a runtime.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
@@ -26,6 +23,11 @@ shift
 built=$PWD/target/built/$target
 common=(-q --locked --release ${EXTRA_CARGO_OPTION:+"$EXTRA_CARGO_OPTION"})
 
+# The CLI and the addon use aws-lc-rs, because rustls has deprecated ring. python/Cargo.toml says why Python can't.
+aws_lc=(--no-default-features --features aws-lc-rs)
+# Seed its random generator from the operating system, as ring does. Collecting CPU jitter triples a cold start.
+export AWS_LC_SYS_NO_JITTER_ENTROPY=1
+
 if (($# == 0)); then
     case $target in
         # Skip the CLI here: the static musl build also runs on glibc systems, and the Windows CLI can't run programs.
@@ -34,24 +36,18 @@ if (($# == 0)); then
     esac
 fi
 
-build_wheel() ( # project features tags-on-Linux…
+build_wheel() ( # project tags-on-Linux options…
     cd "$1"
-    local options=("${common[@]}" --features "$2" --target "$target" --out "$built")
-    if [[ $target == *-linux-* ]]; then
-        # Use the standalone cargo-zigbuild. Cargo would treat maturin's built-in copy as a different linker from the
-        # addon's.
-        local zigbuild
-        zigbuild=$(realpath "$(command -v cargo-zigbuild)")
-        # maturin also checks that the wheel's system requirements fit its platform tags.
-        env "CARGO_BIN_EXE_cargo-zigbuild=$zigbuild" maturin build "${options[@]}" --zig --compatibility "${@:3}"
-    else
-        maturin build "${options[@]}"
-    fi
+    local options=("${common[@]}" "${@:3}" --target "$target" --out "$built")
+    # maturin also checks that the wheel's system requirements fit its platform tags.
+    # shellcheck disable=SC2206 # The tags are a list.
+    [[ $target != *-linux-* ]] || options+=(--zig --compatibility $2)
+    maturin build "${options[@]}"
 )
 
 build_command() {
     rm -f "$built"/leaselock_cli-*.whl
-    build_wheel packaging/command default manylinux2014 musllinux_1_2
+    build_wheel packaging/command "manylinux2014 musllinux_1_2" "${aws_lc[@]}"
     cp "target/$target/release/leaselock" "$built"
 }
 
@@ -59,11 +55,11 @@ build_python() {
     local tag=manylinux2014
     [[ $target != *-musl ]] || tag=musllinux_1_2
     rm -f "$built"/leaselock-*.whl
-    build_wheel python shared-build "$tag"
+    build_wheel python "$tag"
 }
 
 build_node() {
-    local options=("${common[@]}" -p leaselock-node) library=libleaselock_node.so
+    local options=("${common[@]}" "${aws_lc[@]}" -p leaselock-node) library=libleaselock_node.so
     case $target in
         # The system linker would tie the addon to this machine's glibc, so older distributions couldn't load it. glibc
         # 2.17 is the manylinux2014 baseline, and the oldest version that Rust supports.

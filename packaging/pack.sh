@@ -17,7 +17,10 @@ stage=$PWD/target/stage
 leaselock=$built/$(uname -m)-unknown-linux-musl/leaselock
 
 list_licences() { # crate-folder file
-    cargo about -L error generate --locked --fail -c packaging/about.toml -m "$1/Cargo.toml" -o "$2" packaging/about.hbs
+    # Use the features of packaging/build.sh.
+    local options=(--locked --fail -c packaging/about.toml -m "$1/Cargo.toml" -o "$2")
+    [[ $1 == python ]] || options+=(--no-default-features --features aws-lc-rs)
+    cargo about -L error generate "${options[@]}" packaging/about.hbs
 }
 
 stage_command() {

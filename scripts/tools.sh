@@ -129,9 +129,7 @@ pinned_maturin=maturin==1.17.3
 install_build_tools() {
     if [[ $OSTYPE == linux* ]]; then
         from_pypi build-tools "$pinned_maturin" ziglang==0.17.1
-        # This must be the release that maturin has built in. Its number is part of the linker's path, so with another
-        # one the addon couldn't reuse the wheel's build.
-        from_crates cargo-zigbuild 0.25.0
+        from_crates cargo-zigbuild 0.25.1
     else
         from_pypi build-tools "$pinned_maturin"
     fi

@@ -221,7 +221,8 @@ measurements() {
     benches/run.sh node --rounds 1
 }
 
-packaging_tools="buildah curl debian-archive-keyring dpkg make mmdebstrap musl-tools podman qemu-user-static runc"
+packaging_tools="buildah curl debian-archive-keyring dpkg make mmdebstrap musl-tools openssl"
+packaging_tools+=" podman qemu-user-static runc"
 
 # Requires Debian or Ubuntu on x86-64, and root for the containers.
 step packages "Builds the packages for Linux, installs them in each way, and runs them on ARM, musl and glibc 2.17" \
@@ -230,17 +231,16 @@ packages() { # [--optimise]
     rm -rf target/built
     (
         [[ ${1-} == --optimise ]] || disable_optimisation
-        build_bindings x86_64-unknown-linux-gnu
+        packaging/build.sh x86_64-unknown-linux-gnu python node
     )
     (
         use_cross_compiler {aarch64,x86_64}-unknown-linux-musl aarch64-unknown-linux-gnu
         # This build is always optimised, because a test enforces a limit on its size.
         packaging/build.sh x86_64-unknown-linux-musl command
         disable_optimisation
-        packaging/build.sh aarch64-unknown-linux-musl command
-        build_bindings x86_64-unknown-linux-musl
-        build_bindings aarch64-unknown-linux-gnu
-        build_bindings aarch64-unknown-linux-musl
+        packaging/build.sh x86_64-unknown-linux-musl python node
+        packaging/build.sh aarch64-unknown-linux-gnu python node
+        packaging/build.sh aarch64-unknown-linux-musl
     )
     packaging/pack.sh
     await_emulators
@@ -254,18 +254,6 @@ full-packages() { packages --optimise; }
 
 # Optimising takes minutes per package, and doesn't affect how it's packed or installed.
 disable_optimisation() { export CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off; }
-
-# Builds the wheel and then the addon, and checks that they share one build of the library. Otherwise an update to PyO3,
-# napi or maturin could silently break the sharing.
-build_bindings() { # target
-    packaging/build.sh "$1" python node
-    local wheel=(target/built/"$1"/leaselock-*.whl) find_builds=(find "target/$1/release" -name 'libleaselock-*.rlib')
-    if [[ -z $("${find_builds[@]}") || -n $("${find_builds[@]}" -newer "${wheel[0]}") ]]; then
-        echo "The addon for $1 did not reuse the wheel's build of the library: see packaging/build.sh." >&2
-        echo "Compare the features in: cargo tree --all-features -f '{p} {f}' -p leaselock-python (or -node)" >&2
-        return 1
-    fi
-}
 
 # Runs in a subshell, so that none of these programs stays on PATH.
 try_packages() (
