@@ -118,7 +118,7 @@ jobs:
         if: runner.os == 'Linux'
         run: |
           docker run --rm -v "$PWD:/checkout" -w /checkout node:26-alpine \
-            sh -c 'apk add python3 py3-pip && tests/interop/packed_on_platform.py packages'
+            sh -c 'apk add openssl python3 py3-pip && tests/interop/packed_on_platform.py packages'
       - name: On Windows, which cannot lock in a directory
         if: runner.os == 'Windows'
         run: |

@@ -31,6 +31,20 @@ WORKERS = Path(__file__).resolve().with_name("packed_workers")
 PATIENCE = 300
 #: How many times the contender on the platform under test acquires the lock.
 ROUNDS = 10
+#: Replaces OpenSSL's configuration, because release 1.1 would add its `CA:TRUE` to our extensions. macOS requires
+#: `serverAuth`.
+CERTIFICATE = """
+[req]
+prompt = no
+distinguished_name = subject
+x509_extensions = extensions
+[subject]
+CN = store
+[extensions]
+basicConstraints = critical,CA:FALSE
+extendedKeyUsage = serverAuth
+subjectAltName = IP:127.0.0.1
+"""
 
 
 @dataclass
@@ -146,8 +160,8 @@ def started(*command):
 def store_over_tls():
     """Serves a bucket over TLS, and yields its URL. The other suites use builds with another crypto provider."""
     key, certificate = Path("store.key"), Path("store.pem").resolve()
-    extensions = ["-addext", "basicConstraints=critical,CA:FALSE", "-addext", "subjectAltName=IP:127.0.0.1"]
-    request = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=store", *extensions]
+    Path("store.conf").write_text(CERTIFICATE)
+    request = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-config", "store.conf"]
     run(*request, "-keyout", key, "-out", certificate, stderr=subprocess.DEVNULL)
     os.environ["AWS_CA_BUNDLE"] = str(certificate)
 
