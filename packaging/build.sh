@@ -24,7 +24,7 @@ built=$PWD/target/built/$target
 common=(-q --locked --release ${EXTRA_CARGO_OPTION:+"$EXTRA_CARGO_OPTION"})
 
 # The CLI and the addon use aws-lc-rs, because rustls has deprecated ring. python/Cargo.toml says why Python can't.
-aws_lc=(--no-default-features --features aws-lc-rs)
+aws_lc=(--no-default-features --features aws-lc)
 # Seed its random generator from the operating system, as ring does. Collecting CPU jitter triples a cold start.
 export AWS_LC_SYS_NO_JITTER_ENTROPY=1
 

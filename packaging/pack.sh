@@ -19,7 +19,7 @@ leaselock=$built/$(uname -m)-unknown-linux-musl/leaselock
 list_licences() { # crate-folder file
     # Use the features of packaging/build.sh.
     local options=(--locked --fail -c packaging/about.toml -m "$1/Cargo.toml" -o "$2")
-    [[ $1 == python ]] || options+=(--no-default-features --features aws-lc-rs)
+    [[ $1 == python ]] || options+=(--no-default-features --features aws-lc)
     cargo about -L error generate "${options[@]}" packaging/about.hbs
 }
 
