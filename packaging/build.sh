@@ -39,10 +39,17 @@ fi
 build_wheel() ( # project tags-on-Linux options…
     cd "$1"
     local options=("${common[@]}" "${@:3}" --target "$target" --out "$built")
-    # maturin also checks that the wheel's system requirements fit its platform tags.
-    # shellcheck disable=SC2206 # The tags are a list.
-    [[ $target != *-linux-* ]] || options+=(--zig --compatibility $2)
-    maturin build "${options[@]}"
+    if [[ $target == *-linux-* ]]; then
+        # Use the standalone cargo-zigbuild. Cargo would treat maturin's built-in copy as a different linker from the
+        # addon's, and each build would discard the other's cache.
+        local zigbuild
+        zigbuild=$(realpath "$(command -v cargo-zigbuild)")
+        # maturin also checks that the wheel's system requirements fit its platform tags.
+        # shellcheck disable=SC2086 # The tags are a list.
+        env "CARGO_BIN_EXE_cargo-zigbuild=$zigbuild" maturin build "${options[@]}" --zig --compatibility $2
+    else
+        maturin build "${options[@]}"
+    fi
 )
 
 build_command() {

@@ -129,7 +129,9 @@ pinned_maturin=maturin==1.17.3
 install_build_tools() {
     if [[ $OSTYPE == linux* ]]; then
         from_pypi build-tools "$pinned_maturin" ziglang==0.17.1
-        from_crates cargo-zigbuild 0.25.1
+        # Use the release that maturin has built in. Its number is part of the linker's path, so with another one the
+        # wheel and the addon would discard each other's cache.
+        from_crates cargo-zigbuild 0.25.0
     else
         from_pypi build-tools "$pinned_maturin"
     fi
