@@ -224,9 +224,9 @@ def main():
         leaselock = unpack_command(options.packages, native().target)
         workers = install(options.packages, PLATFORMS[options.platform])
         Path("locks").mkdir()
-        stores = {"a directory": Path("locks").resolve().as_uri(), "TLS": secure}
-        stores |= {store.split("?")[0]: store for store in options.store}
-        for kind, store in stores.items():
+        stores = [("a directory", Path("locks").resolve().as_uri()), ("TLS", secure)]
+        stores += [(store.split("?")[0], store) for store in options.store]
+        for kind, store in stores:
             os.environ["LEASELOCK_STORE"] = store
             for language, worker in workers.items():
                 for test in (takes_and_loses_a_lock, runs_once, contends):
