@@ -535,17 +535,22 @@ def test_key_with_white_space_is_refused(serve, export):
         at(serve(amazon)).lock("x").inspect()
 
 
-@pytest.fixture
-def behind_hop_limit(serve, export):
-    """An EC2 metadata service whose token responses never reach us."""
+def use_metadata_service(serve, export, token_response):
+    """Starts an EC2 metadata service that answers every token request with `token_response`."""
 
     def answer(request):
         if request.method == "PUT":
-            return None
+            return token_response
         return (200, "role") if request.url.endswith("security-credentials/") else keys("host")
 
     export(AWS_EC2_METADATA_DISABLED="false", AWS_METADATA_ENDPOINT="")
     export(AWS_EC2_METADATA_SERVICE_ENDPOINT=serve(answer).url + "/")
+
+
+@pytest.fixture
+def behind_hop_limit(serve, export):
+    """An EC2 metadata service whose token responses never reach us."""
+    use_metadata_service(serve, export, token_response=None)
 
 
 def test_silence_of_a_named_metadata_service_is_an_outage(behind_hop_limit, serve, export):
@@ -564,14 +569,9 @@ def test_hop_limit_is_overcome_with_the_fallback(behind_hop_limit, serve, export
 
 @pytest.mark.parametrize("status", [403, 404, 405])
 def test_metadata_service_without_tokens_works_with_the_fallback(status, serve, export):
-    def answer(request):
-        if request.method == "PUT":
-            return (status, "")
-        return (200, "role") if request.url.endswith("security-credentials/") else keys("host")
-
+    use_metadata_service(serve, export, token_response=(status, ""))
     server = serve(amazon)
-    export(AWS_EC2_METADATA_DISABLED="false", AWS_METADATA_ENDPOINT="", AWS_IMDSV1_FALLBACK="true")
-    export(AWS_EC2_METADATA_SERVICE_ENDPOINT=serve(answer).url)
+    export(AWS_IMDSV1_FALLBACK="true")
     at(server).lock("x").inspect()
     assert key_of(server.seen[-1]) == "host"
 
