@@ -126,8 +126,9 @@ await_emulators() {
     fi
     emulators_job=
     eval "$(localstack/env.sh)"
-    # CI=true makes the Python tests fail, rather than skip, if a store or program is missing.
-    export CI=true
+    # Makes the Python and Node.js tests fail, rather than skip, if a store or program is missing. Never set `CI` for
+    # this: Cargo would turn incremental compilation off, and build our crates again.
+    export LEASELOCK_TEST_NO_SKIPS=1
 }
 
 stop_emulators() {

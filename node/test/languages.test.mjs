@@ -14,8 +14,8 @@ import { promisify } from "node:util";
 import { open } from "leaselock";
 import { directory, never, until, withCode } from "./support.mjs";
 
-const { LEASELOCK_COMMAND: COMMAND, LEASELOCK_TEST_MINIO: MINIO, CI } = process.env;
-const skip = !CI && !(COMMAND && MINIO) && "it needs the command, the Python package and MinIO: run ./test node";
+const { LEASELOCK_COMMAND: COMMAND, LEASELOCK_TEST_MINIO: MINIO, LEASELOCK_TEST_NO_SKIPS: NO_SKIPS } = process.env;
+const skip = !NO_SKIPS && !(COMMAND && MINIO) && "it needs the command, the Python package and MinIO: run ./test node";
 
 const settings = (url) => ({ env: { ...process.env, LEASELOCK_STORE: url, PYTHONUTF8: "1" }, timeout: 120_000 });
 

@@ -15,8 +15,8 @@ import { open } from "leaselock";
 const SERVICE = fileURLToPath(new URL("../examples/payment-service.mjs", import.meta.url));
 const STORE_URL = process.env.LEASELOCK_TEST_MINIO?.replace("?", `/payments-${randomUUID()}?`);
 const NO_MINIO = "LEASELOCK_TEST_MINIO is not set: see localstack/README.md";
-/** The timeout is only there to stop a hung test. In CI, a missing emulator fails the test instead of skipping it. */
-const OPTIONS = { timeout: 240_000, skip: !STORE_URL && !process.env.CI && NO_MINIO };
+/** The timeout is only there to stop a hung test. Under ./test, a missing emulator fails the test instead of skipping it. */
+const OPTIONS = { timeout: 240_000, skip: !STORE_URL && !process.env.LEASELOCK_TEST_NO_SKIPS && NO_MINIO };
 /** A TTL long enough to survive a stall, but short enough for a test to wait out. See tests/support/src/timing.rs. */
 const SHORT_TTL_MS = 10_000;
 

@@ -25,11 +25,11 @@ export function twoProcesses(t) {
   return [open(url), open(url)];
 }
 
-/** Opens a new prefix on an emulator, such as "MINIO". Outside CI, skips the test if the emulator isn't running. */
+/** Opens a new prefix on an emulator, such as "MINIO". Outside ./test, skips the test if the emulator isn't running. */
 export function emulator(t, name, options) {
   const url = process.env[`LEASELOCK_TEST_${name}`];
   if (!url) {
-    assert.ok(!process.env.CI, `LEASELOCK_TEST_${name} is not set`);
+    assert.ok(!process.env.LEASELOCK_TEST_NO_SKIPS, `LEASELOCK_TEST_${name} is not set`);
     t.skip(`LEASELOCK_TEST_${name} is not set: see localstack/README.md`);
     return undefined;
   }

@@ -80,9 +80,9 @@ def tmp_path(tmp_path):
     return tmp_path
 
 
-def skip_unless_in_ci(reason):
-    """Skips a test whose store or program is missing. With CI=true, which ./test sets, fails the test instead."""
-    if os.environ.get("CI") == "true":
+def skip_or_fail(reason):
+    """Skips a test whose store or program is missing. Under ./test, fails the test instead."""
+    if os.environ.get("LEASELOCK_TEST_NO_SKIPS"):
         pytest.fail(reason)
     pytest.skip(reason)
 
@@ -94,7 +94,7 @@ def url_on(name, tmp_path):
         return f"file://{tmp_path}/locks"
     url = os.environ.get(f"LEASELOCK_TEST_{name.upper()}")
     if not url:
-        skip_unless_in_ci(f"{name} is not running: localstack/up.sh")
+        skip_or_fail(f"{name} is not running: localstack/up.sh")
     parts = urlsplit(url)
     return urlunsplit(parts._replace(path=f"{parts.path.rstrip('/')}/t-{uuid.uuid4().hex}"))
 
@@ -124,7 +124,7 @@ def command():
     """The path of the `leaselock` CLI."""
     tool = os.environ.get("LEASELOCK_COMMAND") or shutil.which("leaselock")
     if not tool:
-        skip_unless_in_ci("the command is not installed, and LEASELOCK_COMMAND does not name it")
+        skip_or_fail("the command is not installed, and LEASELOCK_COMMAND does not name it")
     return str(Path(tool).resolve())
 
 

@@ -13,7 +13,7 @@ from decimal import Decimal
 import pytest
 
 import leaselock
-from conftest import PATIENCE, skip_unless_in_ci
+from conftest import PATIENCE, skip_or_fail
 
 #: Prints a digest of each value's RFC 8785 canonical form, computed as in the JavaScript of the RFC's appendix A.
 NODE = """
@@ -68,7 +68,7 @@ def test_command_agrees(store, command):
 
 def test_javascript_agrees():
     if not shutil.which("node"):
-        skip_unless_in_ci("Node.js is not installed")
+        skip_or_fail("Node.js is not installed")
     rng = random.Random(1)
     doubles = [number for (number,) in struct.iter_unpack("d", rng.randbytes(80_000)) if math.isfinite(number)]
     requests = [

@@ -121,7 +121,7 @@ windows() {
 step usual-commands "Runs cargo test, pytest and npm test as CONTRIBUTING.md gives them, without emulators" \
     suite=release packages=openssl
 usual-commands() (
-    unset CI PYTHONPATH "${!LEASELOCK_@}"
+    unset PYTHONPATH "${!LEASELOCK_@}"
     install_node
     from_requirements usual-python python/tests/requirements.txt "$pinned_maturin"
     export VIRTUAL_ENV=$PWD/target/usual-python
