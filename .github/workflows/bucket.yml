@@ -48,7 +48,7 @@ jobs:
     env:
       LEASELOCK_TEST_BUCKET: ${{ vars.BUCKET_URL }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: Check that the environment is set up
@@ -56,7 +56,7 @@ jobs:
       - run: .github/install_rust.sh
 
       - if: inputs.cloud == 'aws'
-        uses: aws-actions/configure-aws-credentials@v5
+        uses: aws-actions/configure-aws-credentials@v6
         with:
           role-to-assume: ${{ vars.AWS_ROLE_ARN }}
           aws-region: ${{ vars.AWS_REGION }}
@@ -68,7 +68,7 @@ jobs:
           service_account: ${{ vars.GOOGLE_SERVICE_ACCOUNT }}
 
       - if: inputs.cloud == 'azure'
-        uses: azure/login@v2
+        uses: azure/login@v3
         with:
           client-id: ${{ vars.AZURE_CLIENT_ID }}
           tenant-id: ${{ vars.AZURE_TENANT_ID }}

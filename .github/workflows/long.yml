@@ -21,10 +21,10 @@ jobs:
     env:
       SUITE: ${{ matrix.suite }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version-file: .github/python-version
       - run: .github/install_rust.sh --component clippy,rustfmt

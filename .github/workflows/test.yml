@@ -19,10 +19,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version-file: .github/python-version
       - run: .github/install_rust.sh --component clippy,rustfmt
@@ -41,10 +41,10 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version-file: .github/python-version
       - run: .github/install_rust.sh
@@ -70,18 +70,16 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version-file: .github/python-version
       - run: .github/install_rust.sh
       - run: pip install ./python
         env:
           MATURIN_PEP517_ARGS: --locked --profile dev
-      # GitHub sets CI=true, which makes a Python test fail instead of skipping if its emulator is missing.
-      #
       # Three kinds of test are excluded on macOS:
       # - Fork tests. Python documents fork without exec as unsafe there, because system libraries may crash the child.
       # - The unreachable store test. On macOS, a reserved port with no listener doesn't refuse connections.
@@ -89,8 +87,8 @@ jobs:
       - if: runner.os == 'macOS'
         run: |
           pip install --requirement python/tests/requirements.txt
-          CI=false pytest python/tests -k 'not botocore and not fork and not unreachable_store_is_reported'
+          pytest python/tests -k 'not botocore and not fork and not unreachable_store_is_reported'
       - if: runner.os == 'Windows'
         run: |
           pip install --constraint python/tests/requirements.txt pytest
-          CI=false pytest python/tests
+          pytest python/tests
