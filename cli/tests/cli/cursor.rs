@@ -53,19 +53,19 @@ fn cursor_reaches_the_next_period_and_forget_undoes_it(backend: Backend) {
     sandbox.url = url.as_str().to_owned();
     assert_code(&run(&sandbox, "test -f $C && test ! -s $C && echo 100 > $C"), 0);
     assert_code(&run(&sandbox, "echo 150 > $C; exit 3"), 3);
-    assert_eq!(stdout(&run(&sandbox, "cat $C; echo 200 > $C")), "100");
+    assert_eq!(stdout(&run(&sandbox, "cat $C; echo 200 > $C")), "100\n");
 
     let info = sandbox.show("a");
     Schema::read().check("lock", &info);
-    assert_eq!([&info["cursor"], &info["done"]["cursor"]], ["100", "200"]);
+    assert_eq!([&info["cursor"], &info["done"]["cursor"]], ["100\n", "200\n"]);
     let shown = stdout(&sandbox.output(&["show", "a"]));
     let lines = shown.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let cursors: Vec<_> = lines.filter(|words| words.starts_with(&["cursor"])).collect();
     assert_eq!([cursors[0][1], cursors[1][1]], ["100", "200"]);
 
     assert_code(&sandbox.output(&["forget", "--force", "a"]), 0);
-    assert_eq!(stdout(&run(&sandbox, "cat $C; echo 210 > $C")), "100");
-    assert_eq!(next_cursor(&sandbox), "210");
+    assert_eq!(stdout(&run(&sandbox, "cat $C; echo 210 > $C")), "100\n");
+    assert_eq!(next_cursor(&sandbox), "210\n");
 }
 
 mod outage {
@@ -95,25 +95,52 @@ fn success_that_is_recorded_after_an_outage_stores_its_cursor(backend: Backend) 
     proxy.pass();
 
     assert_code(&running.output(), 121);
-    assert_eq!(next_cursor(&sandbox), "100");
+    assert_eq!(next_cursor(&sandbox), "100\n");
 }
 
 #[test]
-fn blank_or_deleted_file_keeps_the_cursor() {
+fn missing_value_or_deleted_file_keeps_the_cursor_without_a_warning() {
     let sandbox = sandbox_at_100();
-    for script in [": > $C", r"printf ' \r\n\n' > $C", "rm $C", "true"] {
-        assert_code(&run(&sandbox, &format!("test $(cat $C) = 100 && {script}")), 0);
+    let words = ["echo null > $C", "echo NaT > $C"];
+    for script in [": > $C", r"printf ' \r\n\n' > $C", "rm $C", "true"].iter().chain(&words) {
+        let output = run(&sandbox, &format!("test $(cat $C) = 100 && {script}"));
+        assert_code(&output, 0);
+        assert!(!stderr(&output).contains("missing value"), "{output:?}");
     }
-    assert_eq!(next_cursor(&sandbox), "100");
+    assert_eq!(next_cursor(&sandbox), "100\n");
 }
 
 #[test]
-fn file_is_decoded_and_loses_only_its_final_line_endings() {
+fn word_for_a_missing_value_warns_even_with_quiet_while_the_job_has_no_cursor() {
+    for (text, warns) in [("null", true), ("", false)] {
+        let sandbox = Sandbox::new();
+        let script = format!("echo {text} > $LEASELOCK_CURSOR_FILE");
+        let call = ["-q", "run", "--once-per", DECADE, "--timezone", "UTC", "a", "--", "sh", "-c"];
+
+        let output = sandbox.output(&[&call[..], &[&script]].concat());
+
+        assert_code(&output, 0);
+        assert_eq!(stderr(&output).contains("missing value"), warns, "{output:?}");
+        assert_eq!(sandbox.show("a")["done"]["cursor"], Value::Null);
+    }
+}
+
+#[test]
+fn file_comes_back_as_written_so_a_script_can_append_to_it_and_read_it() {
+    let sandbox = sandbox_at_100();
+
+    assert_code(&run(&sandbox, "read last < $C && echo $((last + 100)) >> $C"), 0);
+
+    assert_eq!(next_cursor(&sandbox), "100\n200\n");
+}
+
+#[test]
+fn file_is_decoded_and_keeps_its_line_endings() {
     for (bytes, expected) in [
-        (&b"\xef\xbb\xbf100\r\n"[..], "100"),
-        (b"\xff\xfe1\x00\xe9\x00\r\x00\n\x00", "1é"),
-        (b" a\nb \n\n", " a\nb "),
-        (&[&[b'x'; 16 * 1024][..], b"\r\n"].concat(), &"x".repeat(16 * 1024)),
+        (&b"\xef\xbb\xbf100\r\n"[..], "100\r\n"),
+        (b"\xff\xfe1\x00\xe9\x00\r\x00\n\x00", "1é\r\n"),
+        (b" a\nb \n\n", " a\nb \n\n"),
+        (&[b'x'; 16 * 1024], &"x".repeat(16 * 1024)),
     ] {
         let sandbox = Sandbox::new();
         fs::write(sandbox.file("new"), bytes).unwrap();
@@ -141,7 +168,6 @@ fn untouched_file_keeps_a_cursor_that_decoding_would_change() {
 fn invalid_cursor_is_a_failure_and_exits_with_122() {
     let sandbox = sandbox_at_100();
     for script in [
-        "echo null > $C",
         r"printf 'K\366ln' > $C",
         "head -c 16385 /dev/zero | tr '\\0' x > $C",
         "truncate -s 1G $C",
@@ -157,16 +183,16 @@ fn invalid_cursor_is_a_failure_and_exits_with_122() {
         assert_eq!(sandbox.state("a"), "failed");
         assert!(!fs::exists(stdout(&output).trim()).unwrap(), "{script}");
     }
-    assert_code(&run(&sandbox, "echo null > $C; exit 3"), 3);
-    assert_eq!(next_cursor(&sandbox), "100");
+    assert_code(&run(&sandbox, r"printf '\366' > $C; exit 3"), 3);
+    assert_eq!(next_cursor(&sandbox), "100\n");
 }
 
 #[test]
 fn done_file_records_the_success_with_the_new_cursor_only_if_that_is_valid() {
-    for (cursor, code, expected) in [("200", 3, "200"), ("null", 122, "100")] {
+    for (cursor, code, expected) in [("200", 3, "200"), (r"\366", 122, "100\n")] {
         let sandbox = sandbox_at_100();
 
-        let script = format!("echo {cursor} > $C; touch $LEASELOCK_DONE_FILE; exit 3");
+        let script = format!("printf '{cursor}' > $C; touch $LEASELOCK_DONE_FILE; exit 3");
         assert_code(&run(&sandbox, &script), code);
 
         assert_eq!(sandbox.state("a"), "done");
@@ -189,13 +215,13 @@ fn nested_lock_keeps_the_file_and_other_nested_work_does_not() {
     assert_code(&output, 0);
     assert_eq!(stdout(&output), "unset\nunset\n");
     let cursor_of = |name| sandbox.show(name)["done"]["cursor"].clone();
-    assert_eq!([cursor_of("a"), cursor_of("d")], ["outer", "inner"]);
+    assert_eq!([cursor_of("a"), cursor_of("d")], ["outer\n", "inner\n"]);
 }
 
 #[test]
 fn hold_passes_the_cursor_on() {
     let sandbox = sandbox_at_100();
-    assert_eq!(next_cursor(&sandbox), "100");
+    assert_eq!(next_cursor(&sandbox), "100\n");
     let mut hold = sandbox.leaselock(&["hold", "--once-per", "1s", "--timezone", "UTC", "a"]);
     let mut hold = hold.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut events = BufReader::new(hold.stdout.take().unwrap()).lines();
@@ -205,7 +231,7 @@ fn hold_passes_the_cursor_on() {
 
     assert!(events.any(|event| event.unwrap().contains(r#""finished""#)));
     assert!(hold.wait().unwrap().success());
-    assert_eq!(next_cursor(&sandbox), "100");
+    assert_eq!(next_cursor(&sandbox), "100\n");
 }
 
 /// Runs the published commands that copy a cursor, from the job `a` in `old` to `name` in `new`.
@@ -224,13 +250,13 @@ fn copy_cursor(old: &Sandbox, new: &Sandbox, name: &str) -> Output {
 fn documented_commands_carry_a_cursor_to_a_new_name_or_store() {
     let old = sandbox_at_100();
     assert_code(&copy_cursor(&old, &old, "renamed"), 0);
-    assert_eq!(old.show("renamed")["done"]["cursor"], "100");
+    assert_eq!(old.show("renamed")["done"]["cursor"], "100\n");
 
     // The latest period now has no success.
-    assert_eq!(next_cursor(&old), "100");
+    assert_eq!(next_cursor(&old), "100\n");
     let new = Sandbox::new();
     assert_code(&copy_cursor(&old, &new, "a"), 0);
-    assert_eq!(next_cursor(&new), "100");
+    assert_eq!(next_cursor(&new), "100\n");
 
     let unseeded = Sandbox::new();
     assert!(!copy_cursor(&Sandbox::new(), &unseeded, "a").status.success());

@@ -74,16 +74,28 @@ async fn success_that_sets_nothing_keeps_the_cursor() {
 async fn last_valid_cursor_is_stored_even_if_the_result_is_not() {
     let world = world();
     let run = start(&world, None).await;
-    for text in ["50", "100"] {
+    for text in ["50", "100", "null", ""] {
         run.guard().set_cursor(text).expect("is valid");
     }
-    let refused = run.guard().set_cursor("null").expect_err("is refused");
+    let refused = run.guard().set_cursor("x".repeat(20_000)).expect_err("is refused");
     assert_eq!(refused.kind(), ErrorKind::InvalidOptions);
 
     let unstored = run.finish(&f64::NAN).await.expect_err("is not JSON");
 
     assert_eq!(unstored.kind(), ErrorKind::ResultMissing);
     world.clock.pass(DAY).await;
+    load(&world, Some("100"), "200").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn night_without_rows_succeeds_and_keeps_the_cursor() {
+    let world = world_at_100().await;
+
+    for missing in ["NaT", "null", "<NA>\n", " "] {
+        load(&world, Some("100"), missing).await;
+        world.clock.pass(DAY).await;
+    }
+
     load(&world, Some("100"), "200").await;
 }
 
