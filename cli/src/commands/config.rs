@@ -3,6 +3,8 @@
 //! This doesn't open the store, so it works even if the store's settings are wrong. Secrets are
 //! redacted.
 
+use url::Url;
+
 use crate::args::GlobalArgs;
 use crate::config::keys::KEYS;
 use crate::config::{Settings, open};
@@ -30,11 +32,14 @@ pub(crate) fn show_config(global: &GlobalArgs, settings: &Settings) -> Result<u8
     }
 
     // The provider's variables or a profile may choose the server, which no row above would show.
-    for url in &global.store {
-        match open::builder(global, url).endpoint() {
-            Ok(Some(endpoint)) => rows.push(row(["endpoint", &endpoint.url, &endpoint.origin])),
-            Ok(None) => {}
-            Err(error) => rows.push(row(["endpoint", "(unknown)", error.message()])),
+    // A line that is no URL may be the rest of a password, whose start would pass for an endpoint.
+    if global.store.iter().all(|url| Url::parse(url).is_ok()) {
+        for url in &global.store {
+            match open::builder(global, url).endpoint() {
+                Ok(Some(endpoint)) => rows.push(row(["endpoint", &endpoint.url, &endpoint.origin])),
+                Ok(None) => {}
+                Err(error) => rows.push(row(["endpoint", "(unknown)", error.message()])),
+            }
         }
     }
 

@@ -262,7 +262,7 @@ fn has_mark(shown: &str) -> bool {
 
 #[test]
 fn damaged_store_shows_no_secret_in_the_library() {
-    let mut random = fastrand::Rng::new();
+    let mut random = fastrand::Rng::with_seed(1);
     let mut leaks = Vec::new();
     let mut opened = 0;
     for _ in 0..1000 {
@@ -285,10 +285,12 @@ fn damaged_store_shows_no_secret_in_the_library() {
 
 #[test]
 fn damaged_store_shows_no_secret_in_the_command() {
-    let mut random = fastrand::Rng::new();
+    let mut random = fastrand::Rng::with_seed(1);
     let home = Home::new();
-    for _ in 0..30 {
-        let store = damaged_store(&mut random);
+    // A line break makes two stores, and the first one's endpoint is the start of the password.
+    let split = ["/y@localhost/s3", "y@localhost/s3", "localhost/s3"]
+        .map(|rest| format!("s3://b/p?aws_endpoint=https://u:12/xMARK\n{rest}"));
+    for store in split.into_iter().chain((0..30).map(|_| damaged_store(&mut random))) {
         let options = store.split_once('?').map_or(&*store, |(_, options)| options);
         let as_store = ["--store", &store];
         let as_option = ["--store", "s3://b", "--store-option", options];
