@@ -202,10 +202,16 @@ impl Diagnosis {
 
 /// Describes a JSON parser's error without its message, which quotes unexpected values.
 pub(crate) fn json_fault(error: &serde_json::Error) -> String {
-    if error.is_io() {
+    // This one message quotes the name from a struct's definition, and nothing from the input.
+    let message = error.to_string();
+    if let Some(rest) = message.strip_prefix("missing field `")
+        && let Some((field, _)) = rest.split_once('`')
+    {
+        format!("the JSON lacks the field {field}")
+    } else if error.is_io() {
         "it cannot be read".to_owned()
     } else if error.is_data() {
-        "the JSON lacks a required field, or has a value of the wrong type".to_owned()
+        "the JSON has an unexpected value".to_owned()
     } else {
         format!("the JSON is malformed at line {}, column {}", error.line(), error.column())
     }

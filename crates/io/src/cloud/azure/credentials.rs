@@ -25,7 +25,7 @@ use crate::secrets::builder_errors::Diagnosis;
 pub(super) const CERTIFICATE_OPTION: &str = "azure_client_certificate_path";
 const CERTIFICATE_VARIABLE: &str = "AZURE_CLIENT_CERTIFICATE_PATH";
 const CERTIFICATE_HELP: &str =
-    "it must be in PEM format, so convert a .pfx file with `openssl pkcs12 -nodes`";
+    "it must be in PEM format, so convert a .pfx file with `openssl pkcs12 -clcerts -nodes`";
 
 /// The settings that only a managed identity uses. As options, they override the certificate's
 /// variable.
