@@ -208,5 +208,5 @@ impl TicketProbe<'_> {
 pub(crate) fn unreadable_ticket(lock: &str, key: &Path, error: RecordError) -> Error {
     let message =
         format!("{key} cannot be parsed; it is the ticket of a holder or waiter of {lock:?}");
-    Error::new(ErrorKind::UnreadableRecord, message).with_hint(error.hint()).caused_by(error)
+    Error::new(ErrorKind::UnreadableRecord, message).with_hint(error.hint(lock)).caused_by(error)
 }

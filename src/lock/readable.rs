@@ -9,7 +9,7 @@ use crate::lock::Lock;
 /// appear to have no holder and no history.
 pub(crate) async fn inspect_readable(lock: &Lock) -> Result<LockInfo> {
     let info = lock.inspect().await?;
-    if let (Some(problem), Some(hint)) = (&info.problem, info.problem_hint) {
+    if let (Some(problem), Some(hint)) = (&info.problem, &info.problem_hint) {
         let message = format!("the record of {:?} is unreadable: {problem}", info.name);
         return Err(Error::new(ErrorKind::UnreadableRecord, message).with_hint(hint));
     }

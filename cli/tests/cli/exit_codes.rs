@@ -151,8 +151,8 @@ fn unreadable_record_is_78_and_unchanged() {
     let sandbox = Sandbox::new();
     let record = sandbox.record("a");
     for (text, advice) in [
-        ("not a record", "break LOCK --force"),
-        ("", "break LOCK --force"),
+        ("not a record", "break --force a`"),
+        ("", "break --force a`"),
         ("{\"format\": 99}", "update leaselock"),
     ] {
         record.write(text);

@@ -42,6 +42,25 @@ fn forget_without_a_terminal_offers_the_token_of_the_success() {
 }
 
 #[test]
+fn hinted_commands_have_the_real_name_quoted() {
+    let sandbox = Sandbox::new();
+    let failing = "run --once --max-attempts 1 it's -- false";
+    says(&sandbox, failing, 1, "");
+    says(&sandbox, failing, 123, r"`leaselock forget 'it'\''s'`");
+
+    says(&sandbox, "run --once (done) -- true", 0, "");
+    says(&sandbox, "break --force (done)", 1, "`leaselock forget '(done)'`");
+    says(&sandbox, "break -- -a", 64, "`leaselock show -- -a`");
+    says(&sandbox, "acquire --ttl 1h a!", 0, "");
+    says(&sandbox, "break --expect-token 1 a!", 1, "`leaselock show 'a!'`");
+
+    let leaving_work =
+        ["run", "--once", "--kill-grace=100ms", "b!", "--", "sh", "-c", "sleep 600 &"];
+    let output = sandbox.output(&leaving_work);
+    assert!(stderr(&output).contains("`leaselock forget 'b!'`"), "{output:?}");
+}
+
+#[test]
 fn limited_wait_says_that_it_gave_up() {
     let sandbox = Sandbox::new();
     says(&sandbox, "acquire --ttl 1h a", 0, "");
@@ -63,7 +82,7 @@ fn options_for_pacing_and_past_periods_point_to_a_plain_run() {
     for line in ["each --delay 0.2 a -- true", "each --rate=5 a -- true", "run --rate 5 a true"] {
         says(&sandbox, line, 64, "`leaselock run pace/NAME -- sleep 0.2`");
     }
-    says(&sandbox, "run --once-per @daily --period 2027-01-05 a -- true", 64, "a plain run");
+    says(&sandbox, "run --once-per @daily --period 2027-01-05 a -- true", 64, "its date");
 }
 
 #[test]

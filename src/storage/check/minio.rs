@@ -14,8 +14,8 @@ use leaselock_io::transport::response::{ObservedResponse, SharedExchange};
 use leaselock_io::transport::{Transport, providers};
 use proto::types::error::{Error, ErrorKind};
 
-pub(super) const HINT: &str = "keep your locks on a MinIO with one drive or in another store, \
-     because no release of MinIO has the fix for minio/minio#21603: see \
+pub(super) const HINT: &str = "keep your locks in another store, or on a MinIO with one drive \
+     that is mounted with `dirsync`, because no release has the fix for minio/minio#21603: see \
      docs/operate/stores.md#minio-with-several-drives";
 
 const HEALTH_PATH: &str = "/minio/health/cluster";

@@ -21,6 +21,9 @@ fn lost_output(output: &Output) -> Vec<String> {
     Schema::read().check("batch", &report);
     let mut items: Vec<String> = serde_json::from_value(report["lost_output"].clone()).unwrap();
     assert!(items.iter().all(|it| stderr(output).contains(&format!("  {it:?}\n"))), "{output:?}");
+    if let Some(first) = items.first() {
+        assert!(stderr(output).contains(&format!("`leaselock forget job/{first}`")), "{output:?}");
+    }
     items.sort();
     items
 }

@@ -75,5 +75,5 @@ pub(crate) fn queue_failed(name: &str, error: &Error) -> Error {
 /// overwrite such a record, because it may describe a live holder.
 pub fn unreadable(name: &str, error: RecordError) -> Error {
     let message = format!("the record of {name:?} cannot be parsed; it is left untouched");
-    Error::new(ErrorKind::UnreadableRecord, message).with_hint(error.hint()).caused_by(error)
+    Error::new(ErrorKind::UnreadableRecord, message).with_hint(error.hint(name)).caused_by(error)
 }

@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+use crate::types::text::operand;
+
 /// Why a record can't be read or written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path}{}{fault}", if .path.is_empty() { "" } else { ": " })]
@@ -43,12 +45,12 @@ impl RecordError {
         self.may_be_newer && self.path == "place"
     }
 
-    /// Returns advice on what an operator should do about the record.
+    /// Returns advice on what an operator should do about the record of the lock `name`.
     ///
     /// A forced break replaces the record and frees the lock immediately. We can't tell whether the
     /// lock is held, so we never suggest one without a warning.
-    pub fn hint(&self) -> &'static str {
-        if self.is_other_place() {
+    pub fn hint(&self, name: &str) -> String {
+        let hint = if self.is_other_place() {
             "use the same store URL and the same name everywhere, so that all processes agree on \
              where the prefix ends and the name begins"
         } else if self.is_oversized() {
@@ -59,10 +61,14 @@ impl RecordError {
             "update leaselock on this host, and do not break the lock: a newer version may have \
              written the record, and may be holding it"
         } else {
-            "the record is damaged or is another tool's lock, and may be held; only when you are \
-             sure that no holder is still working, replace the record with `leaselock break LOCK \
-             --force`"
-        }
+            return format!(
+                "the record is damaged or is another tool's lock, and may be held; only when you \
+                 are sure that no holder is still working, replace the record with `leaselock \
+                 break --force {}`",
+                operand(name)
+            );
+        };
+        hint.to_owned()
     }
 
     /// Creates an error for a document of `size` bytes that exceeds `limit`.
@@ -101,6 +107,6 @@ mod tests {
         let newer = Record::decode(br#"{"format": 99}"#).unwrap_err();
 
         assert!(large.may_be_newer && newer.may_be_newer);
-        assert_ne!(large.hint(), newer.hint());
+        assert_ne!(large.hint("a"), newer.hint("a"));
     }
 }
