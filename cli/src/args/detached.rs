@@ -12,6 +12,8 @@ use super::shared::{BusyArgs, OwnerArgs};
 use super::values::{duration, holder};
 
 #[derive(Args, Debug)]
+// The details of `--note` are about a program, which `acquire` doesn't run.
+#[command(mut_arg("note", |note| note.long_help(None)))]
 pub(crate) struct AcquireArgs {
     #[command(flatten)]
     pub(crate) busy: BusyArgs,

@@ -191,8 +191,8 @@ fn hint_for_unknown(unknown: &str) -> Option<&'static str> {
             "to pace all hosts, run `leaselock run pace/NAME -- sleep 0.2` before each request"
         }
         "--period" => {
-            "--once-per sets a schedule; to redo a past period, pass its date to a plain run, as \
-             in `leaselock run JOB -- ./job 2027-01-05`"
+            "--once-per sets a schedule; to redo a past period, pass its date to a run without \
+             it, as in `leaselock run JOB -- ./job 2027-01-05`"
         }
         "--results" => "`each --tag` labels the output, and `each --joblog FILE` logs each attempt",
         "-P" | "--max-procs" | "--parallel" | "--concurrency" | "--workers" => {

@@ -13,6 +13,8 @@ use super::values::{DEFAULT_TTL, duration};
 
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("kind").args(["shared", "exclusive", "limit", "once"]))]
+// The details of `--note` are about a program, which `hold` doesn't run.
+#[command(mut_arg("note", |note| note.long_help(None)))]
 pub(crate) struct HoldArgs {
     #[command(flatten)]
     pub(crate) busy: BusyArgs,

@@ -220,7 +220,7 @@ pub(crate) enum Command {
     #[command(after_help = help::short!("acquire"), after_long_help = help::long!("acquire"))]
     Acquire(AcquireArgs),
     /// Renew the lease on a lock taken with `acquire`
-    #[command(after_help = help::short!("acquire"), after_long_help = help::long!("acquire"))]
+    #[command(after_help = help::short!("renew"), after_long_help = help::long!("renew"))]
     Renew(RenewArgs),
     /// Release a lock taken with `acquire`
     ///
@@ -228,7 +228,7 @@ pub(crate) enum Command {
     /// unless another run has written the same file since. `release` deletes the handle file, so a
     /// second `release --handle` exits with 78. After a store error, the file is kept so that you
     /// can retry.
-    #[command(after_help = help::short!("acquire"), after_long_help = help::long!("acquire"))]
+    #[command(after_help = help::short!("release"), after_long_help = help::long!("release"))]
     Release(ReleaseArgs),
     /// List the locks that are in use, and their holders
     ///

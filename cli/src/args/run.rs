@@ -71,9 +71,9 @@ pub(crate) struct RunArgs {
 
     /// Skip CMD if it has succeeded before, on any host
     ///
-    /// LOCK is then a key: the name of one piece of work, such as payments/42. A plain `run` or
-    /// `acquire` of the same name waits for that work, and makes it wait in turn, but does not
-    /// count as a success.
+    /// LOCK is then a key: the name of one piece of work, such as payments/42. Without --once, a
+    /// `run` or `acquire` of the same name waits for that work, and makes it wait in turn, but does
+    /// not count as a success.
     // `--once-per` implies this flag, because every rule for a key also applies to each period.
     #[arg(long, default_value_if("once_per", ArgPredicate::IsPresent, "true"))]
     #[arg(help_heading = help::ONCE)]
