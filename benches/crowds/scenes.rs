@@ -1,4 +1,4 @@
-//! The scenes for `benches/run.sh crowds`. Some appear in `docs/internals/performance.md`.
+//! The scenes for `benches/run.sh crowds`.
 
 use crate::simulation::StoreModel::{Gcs, S3, Strict};
 use crate::simulation::{Primitive, StoreModel, Workload};

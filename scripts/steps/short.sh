@@ -5,7 +5,7 @@ step short-tests "Runs the unit tests, the tests in memory and in a directory, a
     suite=short emulators="minio azurite"
 short-tests() {
     local slow
-    echo "The first build takes three to five minutes on two cores."
+    echo "The first build takes two to four minutes on two cores."
     cargo test "${workspace[@]}" "${short_targets[@]}" --no-run
     slow=$(ignored_because slow "${short_targets[@]}")
     await_emulators

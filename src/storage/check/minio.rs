@@ -3,6 +3,10 @@
 //! Every release ignores a write's condition while too few drives have the object. No check can
 //! provoke that, so we recognise the server instead: its health endpoint reports how many drives
 //! must accept a write. `leaselock_check` decides what follows from the answer.
+//!
+//! We miss such a server if a proxy doesn't forward that endpoint, or replaces the `Server` header
+//! of a release from September 2025 or later. A fork that has the fix, but still calls itself MinIO
+//! there, needs `--no-check`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -130,7 +130,7 @@ pub(super) fn without_last_slash(endpoint: &Url) -> String {
 ///
 /// Some providers' consoles show endpoints in this form. The builder would append the bucket again,
 /// so the records would end up in a folder named after the bucket, where other processes don't
-/// look.
+/// look. If a gateway's own path ends with the bucket's name, the user writes that name twice.
 pub(super) fn remove_bucket(endpoint: &mut Url, bucket: &str) -> bool {
     let path = endpoint.path().trim_end_matches('/');
     let Some(rest) = path.strip_suffix(&format!("/{bucket}")).map(str::to_owned) else {
