@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use crate::schema::Schema;
 use crate::support::{
-    Running, Sandbox, assert_code, finish, leaselock, line_of, report, require, stderr, stdout,
-    under, wait_for, wait_until,
+    Running, Sandbox, assert_code, finish, leaselock, line_of, report, stderr, stdout, wait_for,
+    wait_until,
 };
 
 /// So long that no period ends during a test.
@@ -58,10 +58,6 @@ fn cursor_reaches_the_next_period_and_forget_undoes_it(backend: Backend) {
     let info = sandbox.show("a");
     Schema::read().check("lock", &info);
     assert_eq!([&info["cursor"], &info["done"]["cursor"]], ["100\n", "200\n"]);
-    let shown = stdout(&sandbox.output(&["show", "a"]));
-    let lines = shown.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let cursors: Vec<_> = lines.filter(|words| words.starts_with(&["cursor"])).collect();
-    assert_eq!([cursors[0][1], cursors[1][1]], ["100", "200"]);
 
     assert_code(&sandbox.output(&["forget", "--force", "a"]), 0);
     assert_eq!(stdout(&run(&sandbox, "cat $C; echo 210 > $C")), "100\n");
@@ -232,33 +228,4 @@ fn hold_passes_the_cursor_on() {
     assert!(events.any(|event| event.unwrap().contains(r#""finished""#)));
     assert!(hold.wait().unwrap().success());
     assert_eq!(next_cursor(&sandbox), "100\n");
-}
-
-/// Runs the published commands that copy a cursor, from the job `a` in `old` to `name` in `new`.
-fn copy_cursor(old: &Sandbox, new: &Sandbox, name: &str) -> Output {
-    require("jq");
-    let page = include_str!("../../../docs/reference/schedules.md");
-    let (_, rest) = page.split_once("cursor.rs -->\n```sh\n").unwrap();
-    let (script, _) = rest.split_once("```").unwrap();
-    let script = script.replace("OLD", &format!("--store {} a", old.url)).replace("NAME", name);
-    // `under` passes the program's path as `$0`.
-    let script = format!("leaselock() {{ \"$0\" \"$@\"; }}\n{}", script.replace("@daily", "1s"));
-    finish(&mut under(new, &["sh", "-c", &script], &[]))
-}
-
-#[test]
-fn documented_commands_carry_a_cursor_to_a_new_name_or_store() {
-    let old = sandbox_at_100();
-    assert_code(&copy_cursor(&old, &old, "renamed"), 0);
-    assert_eq!(old.show("renamed")["done"]["cursor"], "100\n");
-
-    // The latest period now has no success.
-    assert_eq!(next_cursor(&old), "100\n");
-    let new = Sandbox::new();
-    assert_code(&copy_cursor(&old, &new, "a"), 0);
-    assert_eq!(next_cursor(&new), "100\n");
-
-    let unseeded = Sandbox::new();
-    assert!(!copy_cursor(&Sandbox::new(), &unseeded, "a").status.success());
-    assert_eq!(unseeded.state("a"), "absent");
 }

@@ -55,7 +55,7 @@ fn hinted_commands_have_the_real_name_quoted() {
     says(&sandbox, "break --expect-token 1 a!", 1, "`leaselock show 'a!'`");
 
     let leaving_work =
-        ["run", "--once", "--kill-grace=100ms", "b!", "--", "sh", "-c", "sleep 600 &"];
+        ["run", "--once", "--kill-grace=100ms", "b!", "--", "sh", "-c", "tail -f /dev/null &"];
     let output = sandbox.output(&leaving_work);
     assert!(stderr(&output).contains("`leaselock forget 'b!'`"), "{output:?}");
 }

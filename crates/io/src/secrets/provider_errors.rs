@@ -59,7 +59,10 @@ const EXPLANATIONS: &[(&str, &str)] = &[
     ("invalid UTF-8", "the subject token from its credential_source is not UTF-8"),
     ("OIDC token loaded from", "the subject token from its credential_source is empty"),
     ("subject-token request header", "a header in its credential_source is invalid"),
-    ("workforce_pool_user_project", "only a pool can have a workforce_pool_user_project: remove it"),
+    (
+        "workforce_pool_user_project",
+        "only a pool can have a workforce_pool_user_project: remove it",
+    ),
     ("service_account_impersonation", "its settings for impersonation are invalid"),
     ("impersonat", "the service account cannot be impersonated"),
     ("IAM Credentials", "the IAM Credentials service returned no token"),
