@@ -28,6 +28,23 @@ test("a cursor reaches the next period, and forget undoes it", async (t) => {
   assert.deepEqual(received, [null, first, first]);
 });
 
+for (const missing of [null, undefined, "", "undefined", "Invalid Date"]) {
+  test(`the missing value ${JSON.stringify(missing)} keeps the cursor`, async (t) => {
+    const fake = fakeStore(t);
+    const received = [];
+
+    for (const newest of ["100", missing, "200"]) {
+      await fake.store.oncePer("job", "3650d", { timezone: "UTC" }).run(({ cursor, setCursor }) => {
+        received.push(cursor);
+        setCursor(newest);
+      });
+      await fake.advance(3650 * DAY);
+    }
+
+    assert.deepEqual(received, [null, "100", "100"]);
+  });
+}
+
 test("an invalid or late cursor is refused", async () => {
   const job = open("memory:///").oncePer("job", "3650d", { timezone: "UTC" });
   let ended;
@@ -35,7 +52,7 @@ test("an invalid or late cursor is refused", async () => {
   await job.run((run) => {
     ended = run;
     run.setCursor("100");
-    for (const text of ["", `${undefined}`, "x".repeat(16 * 1024 + 1), "\ud83d", 200, null, undefined]) {
+    for (const text of ["x".repeat(16 * 1024 + 1), "\ud83d", 0, 200]) {
       assert.throws(() => run.setCursor(text), withCode("InvalidOptions"));
     }
   });

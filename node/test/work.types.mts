@@ -88,7 +88,10 @@ export const anyKey: Once = daily;
 await once.run(({ period }) => period.start.toJSON());
 await daily.run(({ cursor, setCursor }) => {
   exactly<string | null>()(cursor);
-  setCursor(cursor ?? "0");
+  setCursor(cursor);
+  setCursor(["100"].at(-1));
+  // @ts-expect-error: a cursor is text.
+  setCursor(100);
 });
 // @ts-expect-error: work without a schedule has no cursor.
 await once.run(({ cursor }) => cursor);

@@ -158,14 +158,29 @@ def test_cursor_reaches_the_next_period_and_forget_undoes_it():
     assert received == [None, "é", "é"]
 
 
+@pytest.mark.parametrize("missing", [None, "", "None", "NaT"])
+def test_missing_value_keeps_the_cursor(missing):
+    received = []
+
+    def load(guard, newest):
+        received.append(guard.cursor)
+        guard.set_cursor(newest)
+
+    with FakeStore() as fake:
+        job = fake.store.once_per("job", DECADE, timezone="UTC", trust_key=True)(load)
+        for newest in ["100", missing, "200"]:
+            job(newest)
+            fake.advance(timedelta(days=3650))
+    assert received == [None, "100", "100"]
+
+
 def test_invalid_or_late_cursor_is_refused(store):
     job = store.once_per("job", DECADE, timezone="UTC")
     with job.start() as run:
         run.set_cursor("100")
-        for text in ["", str(None), "x" * (16 * 1024 + 1)]:
-            with pytest.raises(leaselock.InvalidOptions):
-                run.set_cursor(text)
-        for value in [None, 200, b"200"]:
+        with pytest.raises(leaselock.InvalidOptions):
+            run.set_cursor("x" * (16 * 1024 + 1))
+        for value in [0, 200, b"200"]:
             with pytest.raises(TypeError):
                 run.set_cursor(value)
         run.finish(None)

@@ -121,7 +121,7 @@ def pay_with_key(store: leaselock.Store, url: str) -> str:
 def scheduled_work_always_has_a_period(store: leaselock.Store) -> int:
     @store.once_per("nightly", "30 1 * * *", timezone="Europe/Berlin")
     def nightly(guard: leaselock.ScheduledRun) -> int:
-        guard.set_cursor(guard.cursor or "0")
+        guard.set_cursor(guard.cursor)
         return guard.period.start.day
 
     return nightly()
