@@ -55,7 +55,7 @@ export type Json = string | number | boolean | null | readonly Json[] | { readon
 export type VoidAsNull<T> = { absent: null; present: Exclude<T, void> }[T extends void ? "absent" : "present"];
 
 /** No value has this type. Its property name serves as a hint, because the compiler quotes it in the error. */
-type NotPlain = { "is not plain data: convert it, or pass encode and decode": never };
+type NotPlain = { "is not plain data: convert it, return nothing, or pass encode and decode": never };
 
 /**
  * @internal Thrown for a value that JSON can't represent. The message gives the value's path and kind, but not its
