@@ -1,4 +1,4 @@
-// Tests a call of `each` that stops during a success, which is when a slot claims its next item.
+// Tests a call of `each` that meets an outage, or stops during a success, which is when a slot claims its next item.
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { subscribe, unsubscribe } from "node:diagnostics_channel";
@@ -6,7 +6,7 @@ import { createRequire } from "node:module";
 import { test } from "node:test";
 import { Worker } from "node:worker_threads";
 import { open } from "leaselock";
-import { directory, fakeStore, gate, until, withCode } from "./support.mjs";
+import { directory, fakeStore, gate, never, until, withCode } from "./support.mjs";
 
 const PACKAGE = JSON.stringify(createRequire(import.meta.url).resolve("leaselock"));
 
@@ -107,4 +107,32 @@ test("a worker thread that ends during a success releases the next item", async 
   await worker.terminate();
 
   await assertReleasedUnused(store, 1);
+});
+
+test("all slots go on after an outage during an item", async (t) => {
+  const fake = fakeStore(t, { skipWaits: false });
+  const allRunning = gate();
+  const elsewhere = await Promise.all([1, 2].map((item) => fake.otherProcess.lock(`job/${item}`, LONG).acquire()));
+  let running = 0;
+  const work = async (item) => {
+    if (++running === 3) allRunning.open();
+    if (item !== 0) return await allRunning;
+    // The other two slots poll their items meanwhile, for longer than an idle call would.
+    fake.startOutage();
+    for (let second = 0; second < 120; second++) await fake.advance(1000);
+    fake.endOutage();
+    for (const guard of elsewhere) await guard.release();
+    await until(() => fake.advance(1000).then(() => running === 3));
+  };
+
+  const report = await fake.store.each("job", { ...LONG, maxFailures: 1 }).run([0, 1, 2], work, { concurrency: 3 });
+
+  assert.equal(report.ranHere, 3);
+});
+
+test("all slots stop after an outage without a running item", async (t) => {
+  const fake = fakeStore(t);
+  fake.startOutage();
+
+  await assert.rejects(fake.store.each("job").run([0, 1, 2], never, { concurrency: 3 }), withCode("Unavailable"));
 });

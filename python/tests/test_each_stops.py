@@ -1,4 +1,4 @@
-"""A call of `each` that stops during a success, which is when a slot claims its next item."""
+"""A call of `each` that meets an outage, or stops during a success, which is when a slot claims its next item."""
 
 import asyncio
 import threading
@@ -8,6 +8,7 @@ import pytest
 
 import leaselock
 from conftest import PATIENCE, eventually
+from leaselock.testing import FakeStore
 
 # A TTL so long that no lease expires during a test, so only a release can free an item.
 LONG = 3600
@@ -128,3 +129,45 @@ def test_item_that_ends_after_another_has_stopped_the_call_claims_nothing(store)
         store.each("job", ttl=LONG).run(range(3), work, concurrency=2)
 
     assert [state_of(store, item) for item in (1, 2)] == ["done", "absent"]
+
+
+def run_on_threads(each, items, work):
+    return each.run(items, work, concurrency=3)
+
+
+def run_on_tasks(each, items, work):
+    return asyncio.run(each.run_async(items, lambda item: asyncio.to_thread(work, item), concurrency=3))
+
+
+@pytest.mark.parametrize("run", [run_on_threads, run_on_tasks])
+def test_all_slots_go_on_after_an_outage_during_an_item(run):
+    all_running = threading.Barrier(3)
+
+    with FakeStore(skip_waits=False) as fake:
+        elsewhere = [fake.other_process.once(f"job/{item}", ttl=LONG).start() for item in (1, 2)]
+
+        def work(item):
+            if item == 0:
+                # The other two slots poll their items meanwhile, for longer than an idle call would.
+                fake.start_outage()
+                for _ in range(120):
+                    fake.advance(1)
+                fake.end_outage()
+                for other in elsewhere:
+                    other.abandon()
+                eventually("the other slots have items", lambda: fake.advance(1) or all_running.n_waiting == 2)
+            all_running.wait(PATIENCE)
+
+        assert run(fake.store.each("job", ttl=LONG, max_failures=1), range(3), work)["ran_here"] == 3
+
+
+@pytest.mark.parametrize("run", [run_on_threads, run_on_tasks])
+def test_all_slots_stop_after_an_outage_without_a_running_item(run):
+    begun = []
+
+    with FakeStore() as fake:
+        fake.start_outage()
+        call = in_background(lambda: run(fake.store.each("job"), range(3), begun.append))
+
+        assert isinstance(call.exception(PATIENCE), leaselock.Unavailable)
+    assert begun == []
