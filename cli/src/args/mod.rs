@@ -248,11 +248,14 @@ pub(crate) enum Command {
     /// Show one lock: its holders, waiters, payload and history
     ///
     /// For a `run --once` key, this also shows the result, the failed attempts and the period.
+    /// A job's cursor, in quotes, is what its next run receives.
     ///
     /// For an `each` prefix, it counts the items that succeeded and lists those that are running or
     /// have failed. This lists the prefix, and reads each key that isn't known to be done.
     ///
-    /// For a folder, it lists up to 100 batches and keys below it, with their last errors.
+    /// For a folder, it lists up to 100 batches and keys below it, with their last errors. For a
+    /// folder or a batch, it also prints the last eight lines that --keep-stderr has kept of up to
+    /// three failures.
     #[command(after_help = help::short!("show"), after_long_help = help::long!("show"))]
     Show(ShowArgs),
     /// List the past holders of a lock, and how each hold ended
@@ -285,7 +288,11 @@ pub(crate) enum Command {
     ///
     /// The history then shows `forgotten` for a success, or `reset` for failed attempts. For a
     /// --once-per job, the period is erased too, so the next run does not warn about missed
-    /// periods. Work that is still running is not affected; use `break` to stop it.
+    /// periods.
+    ///
+    /// Work that is still running is not affected; use `break` to stop it. But a run whose lease
+    /// has expired is ended and forgotten. If it was only paused, its work runs again, unless it
+    /// has a --fingerprint and its late success arrives first.
     ///
     /// In a terminal, `forget` asks for confirmation. In a script, pass --expect-token or --force,
     /// or --max-keys for a batch or a folder.

@@ -26,6 +26,8 @@ const UNRECORDED_TARGET: &str = "leaselock::unrecorded";
 const OUTAGE_TARGET: &str = "leaselock::outage";
 /// Target for the warning that explains why the store refused a release.
 const RELEASE_TARGET: &str = "leaselock::release";
+/// Target for warnings that kept output could not be read or erased.
+const OUTPUT_TARGET: &str = "leaselock::output";
 /// Target for the warning that `ALL_PROXY` is ignored. Hidden by `-q`.
 const PROXY_TARGET: &str = "leaselock::proxy";
 
@@ -68,6 +70,7 @@ fn start_alerts(is_quiet: bool) {
         .with_target(UNRECORDED_TARGET, LevelFilter::WARN)
         .with_target(OUTAGE_TARGET, unless_quiet)
         .with_target(RELEASE_TARGET, LevelFilter::WARN)
+        .with_target(OUTPUT_TARGET, LevelFilter::WARN)
         .with_target(PROXY_TARGET, unless_quiet);
     let layer = tracing_subscriber::fmt::layer()
         .without_time()

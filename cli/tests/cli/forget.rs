@@ -1,9 +1,11 @@
 //! Tests `forget` with several keys, a batch or a folder, and `show` of a folder.
 
 use std::assert_matches;
+use std::collections::HashMap;
 use std::fs;
 use std::io::{Read, Write};
 use std::process::{Command, Output, Stdio};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use leaselock_test_support::emulators::Backend;
@@ -27,7 +29,7 @@ fn shell(sandbox: &Sandbox, script: &str) -> Command {
 
 /// Runs `script` as in [`shell`], and checks its exit code.
 #[track_caller]
-fn sh(sandbox: &Sandbox, script: &str, code: i32) -> Output {
+pub(crate) fn sh(sandbox: &Sandbox, script: &str, code: i32) -> Output {
     let output = finish(&mut shell(sandbox, script));
     assert_code(&output, code);
     output
@@ -35,7 +37,10 @@ fn sh(sandbox: &Sandbox, script: &str, code: i32) -> Output {
 
 /// Returns a store with one night: the job `job`, and a batch and a key in the folder `night/`.
 fn night() -> Sandbox {
-    let sandbox = Sandbox::new();
+    with_night(Sandbox::new())
+}
+
+fn with_night(sandbox: Sandbox) -> Sandbox {
     let script = "printf 'a\nb c\n' | ll each night/stage -- true
         ll run --once night/publish -- true
         ll run --once-per @yearly --timezone UTC job -- true";
@@ -78,7 +83,7 @@ fn max_keys_counts_jobs_and_a_repeat_finds_nothing() {
     assert_eq!(left(&sandbox, "night/ job"), NIGHT);
 
     let output = sh(&sandbox, "ll forget --max-keys 4 --reason 'bad model' night/ job", 0);
-    assert_eq!(stdout(&output), "forgot 4 keys\njob: the next run receives no cursor\n");
+    assert_eq!(stdout(&output), "forgot 4 keys\n");
     assert_eq!(stderr(&output), "");
     assert_eq!(sandbox.show("night/stage")["not_started"], 2);
     assert_eq!(sandbox.show("night/stage/a")["history"][1]["reason"], "bad model");
@@ -158,8 +163,8 @@ fn running_work_changes_nothing_but_a_crash_or_a_pause_is_no_obstacle() {
     let running = start(SHORT_TTL_ARG);
     running.kill_with_watchdog();
     wait_until("the expiry", || sandbox.state("night/slow") == "expired");
-    let output = sh(&sandbox, "ll -q acquire --ttl 1h job; ll forget --max-keys 4 night/ job", 0);
-    assert!(stdout(&output).contains("night/slow: skipped"), "{output:?}");
+    let output = sh(&sandbox, "ll -q acquire --ttl 1h job; ll forget --max-keys 5 night/ job", 0);
+    assert_eq!(stdout(&output), "forgot 5 keys\n");
     assert_eq!(left(&sandbox, "night/ job"), [""; 0]);
 }
 
@@ -174,33 +179,18 @@ fn job_that_is_run_by_hand_counts_as_running() {
 }
 
 #[test]
-fn crashed_last_attempt_is_repaired_as_the_message_says() {
-    let sandbox = Sandbox::new();
-    let options = ["run", "--once", "--max-attempts", "1", "--ttl", SHORT_TTL_ARG, "a/b", "--"];
-    let arguments = [&options[..], &["sh", "-c", "echo > ready; exec sleep 1000"]].concat();
-    let running = Running::start(&mut sandbox.leaselock(&arguments));
-    line_of(&sandbox.file("ready"));
-    running.kill_with_watchdog();
-    wait_until("the expiry", || sandbox.state("a/b") == "expired");
-
-    assert!(stdout(&sh(&sandbox, "ll forget --max-keys 1 a/", 0)).contains("`break`"));
-    sh(&sandbox, "ll break --force a/b; ll forget --max-keys 1 a/", 0);
-    sh(&sandbox, "ll run --once --max-attempts 1 a/b -- sh -c 'exit 7'", 7);
-}
-
-#[test]
 fn cursor_is_printed_by_a_dry_run_and_for_a_job_that_is_already_forgotten() {
     let sandbox = Sandbox::new();
     let job = "ll run --once-per 1s job -- sh -c 'echo 100 >\"$LEASELOCK_CURSOR_FILE\"'";
     wait_until("a second period", || {
         sh(&sandbox, job, 0);
-        sandbox.show("job")["cursor"] == "100"
+        sandbox.show("job")["cursor"] == "100\n"
     });
     let dry_run = sh(&sandbox, "ll forget --dry-run job", 0);
     assert_eq!(stdout(&dry_run), "job\n");
     let again = sh(&sandbox, "ll -q forget --force job; ll forget --force job", 1);
     for output in [dry_run, again] {
-        assert!(stderr(&output).contains("the cursor \"100\""), "{output:?}");
+        assert!(stderr(&output).contains(r#"the cursor "100\n""#), "{output:?}");
     }
 }
 
@@ -276,6 +266,30 @@ fn folder_shows_its_steps_in_the_order_that_they_began() {
     assert_eq!(text, expected);
 }
 
+#[test]
+fn folder_and_batch_show_the_last_eight_lines_of_three_failures() {
+    let sandbox = Sandbox::new();
+    let script = r#"fail='seq -f "$1: line %g" 12 >&2; printf "  ^^^\033\n" >&2; exit 3'
+        printf 'a 1\nb\nc\nd\n' | ll each --keep-stderr --max-attempts 1 night/marts -- \
+            sh -c "$fail" sh {} || :
+        ll run --once --keep-stderr other/check -- sh -c "$fail" sh check || :"#;
+    sh(&sandbox, script, 0);
+    let excerpt = |folder: &str, name: &str| {
+        let lines: String = (6..=12).map(|line| format!("  | {name}: line {line}\n")).collect();
+        format!("\noutput of {folder}/{name}\n{lines}  |   ^^^\u{fffd}\n")
+    };
+
+    let items = ["a 1", "b", "c"].map(|item| excerpt("night/marts", item)).concat();
+    for (name, end) in
+        [("night", &items), ("night/marts", &items), ("other", &excerpt("other", "check"))]
+    {
+        let text = stdout(&sh(&sandbox, &format!("ll show {name}"), 0));
+        let start = text.find("\noutput of ").expect(&text);
+        assert_eq!(&text[start..], end, "{name}");
+    }
+    Schema::read().check("batch count", &sandbox.show("night/marts"));
+}
+
 /// Copies the record of the key `model` to `count` keys under `folder`.
 fn copy_key(sandbox: &Sandbox, model: &str, folder: &str, count: usize) {
     let record = sandbox.record(model).text();
@@ -294,7 +308,77 @@ fn folder_counts_a_batch_as_one_step_and_suggests_ls_for_too_many() {
     copy_key(&sandbox, "night/publish", "night/more", 1);
     assert_eq!(sandbox.show("night")["steps"], Value::Null);
     let output = sh(&sandbox, "ll show night", 0);
-    assert!(stderr(&output).contains("`leaselock ls --all night/`"), "{output:?}");
+    assert!(stderr(&output).contains("`leaselock ls --failed night/`"), "{output:?}");
+}
+
+/// Like [`night`], but in a bucket behind a proxy.
+fn proxied_night() -> (Sandbox, FaultProxy) {
+    let (proxy, url) = Backend::Ministack.fresh_url().proxied();
+    let mut sandbox = Sandbox::new();
+    sandbox.url = url;
+    (with_night(sandbox), proxy)
+}
+
+#[test]
+#[ignore = "needs an emulator"]
+fn every_throttled_read_is_retried() {
+    let (sandbox, proxy) = proxied_night();
+    // Every read of an object fails once, however many times `forget` reads that object.
+    let has_failed = Mutex::new(HashMap::<_, bool>::new());
+    proxy.plan(move |request| {
+        if request.is_put() {
+            return Fault::Pass;
+        }
+        let mut has_failed = has_failed.lock().unwrap();
+        let fails = has_failed.entry((request.path.clone(), request.query.clone())).or_default();
+        *fails = !*fails;
+        if *fails { Fault::Status(503) } else { Fault::Pass }
+    });
+
+    sh(&sandbox, "ll forget --force night/publish", 0);
+    let output = sh(&sandbox, "ll forget --max-keys 3 night/ job", 0);
+
+    assert_eq!(stdout(&output), "forgot 3 keys\n");
+    assert!(proxy.log().iter().any(|it| it.path.ends_with("/job.lock") && it.status == Some(503)));
+    proxy.pass();
+    assert_eq!(left(&sandbox, "night/ job"), [""; 0]);
+}
+
+#[test]
+#[ignore = "needs an emulator"]
+fn failed_repair_prints_no_count_and_says_to_repeat_it() {
+    let (sandbox, proxy) = proxied_night();
+    proxy.plan(|request| {
+        let is_denied = request.is_put() && request.path.ends_with("/job.lock");
+        if is_denied { Fault::Code(403, "AccessDenied") } else { Fault::Pass }
+    });
+
+    let failed = sh(&sandbox, "ll forget --max-keys 4 night/ job", 77);
+
+    assert_eq!(stdout(&failed), "");
+    let said = stderr(&failed);
+    assert!(said.contains("repeat") && !said.contains("forgot "), "{said}");
+    proxy.pass();
+    assert_eq!(stdout(&sh(&sandbox, "ll forget --max-keys 4 night/ job", 0)), "forgot 1 key\n");
+}
+
+#[test]
+#[ignore = "needs an emulator"]
+fn user_hears_of_kept_output_that_cannot_be_read_or_erased() {
+    let (sandbox, proxy) = proxied_night();
+    sh(&sandbox, "ll run --once --keep-stderr a -- sh -c 'echo secret >&2; exit 3'", 3);
+    proxy.plan(|request| {
+        if request.path.contains("=output") {
+            Fault::Code(403, "AccessDenied")
+        } else {
+            Fault::Pass
+        }
+    });
+
+    for command in ["ll -q show a", "ll -q forget --force a"] {
+        let said = stderr(&sh(&sandbox, command, 0));
+        assert!(said.contains("output"), "{command}: {said}");
+    }
 }
 
 /// A pipeline on a bucket. A nightly job calls a load job, a batch and a key, and each of them

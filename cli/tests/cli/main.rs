@@ -60,6 +60,8 @@ mod events;
 mod exclusion;
 mod exit_codes;
 mod forget;
+mod forget_cursor;
+mod forget_expired;
 mod given_up;
 mod hints;
 mod history;

@@ -495,7 +495,7 @@ fn forget_does_not_stop_a_run() {
     let running = hanging(&sandbox);
     let refused = sandbox.output(&["forget", "a", "--force"]);
     assert_code(&refused, 1);
-    assert!(stderr(&refused).contains("`leaselock break KEY"), "{}", stderr(&refused));
+    assert!(stderr(&refused).contains("`leaselock break a`"), "{}", stderr(&refused));
     go(&sandbox);
     assert_ended(&running.output(), "completed", 0);
 }

@@ -4,7 +4,7 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output};
 
-use crate::support::{Sandbox, assert_code, finish, stderr, stdout};
+use crate::support::{Running, Sandbox, assert_code, finish, line_of, stderr, stdout};
 
 /// Names that a shell would split, execute, or take for an option.
 const NAMES: [&str; 4] = ["gpu 0", "a $(touch ran);x", "it's ##[x]", "-n"];
@@ -21,9 +21,15 @@ fn words_of(sandbox: &Sandbox, command: &str) -> Vec<String> {
 /// Runs the command that `output` suggests in backticks.
 #[track_caller]
 fn paste(sandbox: &Sandbox, output: &Output) -> Output {
+    finish(sandbox.leaselock(&[]).args(suggested(sandbox, output)))
+}
+
+/// Returns the arguments of the command that `output` suggests in backticks.
+#[track_caller]
+fn suggested(sandbox: &Sandbox, output: &Output) -> Vec<String> {
     let text = stderr(output);
     let command = text.split('`').find_map(|it| it.strip_prefix("leaselock ")).expect(&text);
-    finish(sandbox.leaselock(&[]).args(words_of(sandbox, command)))
+    words_of(sandbox, command)
 }
 
 fn list(sandbox: &Sandbox, items: &str) -> File {
@@ -76,6 +82,32 @@ fn hint_lists_the_failed_items() {
     let listed = paste(&sandbox, &failed);
     assert_code(&listed, 0);
     assert!(stdout(&listed).contains("/last"), "{listed:?}");
+}
+
+#[test]
+fn hints_for_a_repair_name_the_key() {
+    let (sandbox, name) = (Sandbox::new(), NAMES[1]);
+    let once = |script| {
+        let options = ["--once", "--trust-key", "--max-attempts=1", "--kill-grace=10ms"];
+        sandbox.leaselock(&[&["run"][..], &options, &[name, "--", "sh", "-c", script]].concat())
+    };
+    let hint_of = |arguments: &[&str]| suggested(&sandbox, &sandbox.output(arguments));
+
+    let left_work = finish(&mut once("tail -f /dev/null >/dev/null 2>&1 &"));
+    assert_eq!(suggested(&sandbox, &left_work), ["forget", name]);
+    assert_eq!(suggested(&sandbox, &finish(&mut once("true"))), ["forget", name]);
+    assert_eq!(hint_of(&["forget", "--expect-token=7", name]), ["show", name]);
+    assert_eq!(hint_of(&["break", "--force", name]), ["show", name]);
+    assert_eq!(hint_of(&["forget", "--force", name, "typo"]), ["forget", name]);
+    assert_code(&sandbox.output(&["forget", "--force", name]), 0);
+
+    let running = Running::start(&mut once("echo > ready; until [ -e go ]; do sleep 0.1; done"));
+    line_of(&sandbox.file("ready"));
+    assert_eq!(hint_of(&["forget", "--force", name]), ["break", name]);
+    assert_eq!(hint_of(&["forget", "--max-keys=1", name]), ["break", name]);
+    fs::write(sandbox.file("go"), "").unwrap();
+    assert_code(&running.output(), 0);
+    assert_eq!(hint_of(&["break", "--force", name]), ["forget", name]);
 }
 
 #[test]

@@ -9,6 +9,7 @@ use crate::schema::Schema;
 use crate::support::{
     Running, Sandbox, assert_code, line_of, stderr, stdout, unfolded, wait_until,
 };
+use crate::terminal::{at_terminal, shown};
 
 fn run(sandbox: &Sandbox, what: &[&str], code: i32) {
     let script = format!("exit {code}");
@@ -127,13 +128,10 @@ fn status_and_forget_describe_a_crash_alike() {
         unfolded(&sandbox.output(&["status"])).contains("died or was cut off")
     });
 
-    let refused = sandbox.output(&["forget", "--force", "job"]);
+    let (_asking, mut terminal) = at_terminal(&sandbox, &["forget", "job"]);
 
-    assert_code(&refused, 1);
-    let said = stderr(&refused);
-    assert!(said.contains("died or was cut off") && said.contains("leaselock break"), "{said}");
-    assert_code(&sandbox.output(&["break", "--force", "job"]), 0);
-    assert_code(&sandbox.output(&["forget", "--force", "job"]), 0);
+    let text = shown(&mut terminal, "[y/N]");
+    assert!(text.contains("died or was cut off"), "{text}");
 }
 
 #[test]
