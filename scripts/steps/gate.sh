@@ -118,13 +118,17 @@ nightly-batch() {
     run_interop test_nightly_batch.py
 }
 
-step nightly-pipeline "Runs the pipeline of pipelines.md on two hosts, with kills and every repair" \
-    suite=gate packages=curl
-nightly-pipeline() (
+step nightly-pipeline "Runs the pipeline of pipelines.md on two hosts and MinIO, with kills and every repair" \
+    suite=gate emulators=minio packages=curl
+nightly-pipeline() {
     build
-    from_conda jq jq==1.8.2
-    run_interop test_nightly_pipeline.py
-)
+    await_emulators
+    (
+        use_python_package
+        from_conda jq jq==1.8.2
+        run_interop test_nightly_pipeline.py -n 4
+    )
+}
 
 step long-lists "Runs the two recipes that split a list into chunks on odd names, a bad file and a list that changes" \
     suite=gate

@@ -1,226 +1,367 @@
-"""Runs the scripts and repairs of docs/tasks/pipelines.md on two hosts, and checks that every row is published once.
+"""Runs the scripts and repairs of docs/tasks/pipelines.md on two hosts and a MinIO bucket.
 
-The hosts share a directory store and the lake. A shifted clock skips from night to night, and past a dead host's leases.
+The invariant is that whenever `status` is green and nothing is running, every night matches its source. A shifted clock
+skips from night to night, and past a dead host's leases. Faults strike at a chosen step or write, never after a delay.
+
+Set NIGHTLY_SEED to try another order of faults and repairs.
 """
 
 import json
+import os
+import random
 import re
-import shutil
+import signal
+import sys
 import threading
-from datetime import UTC, datetime, timedelta
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from collections import Counter
+from datetime import datetime, timedelta
 
 import pytest
 from markdown_blocks import blocks_of, blocks_tested_by
 
-from checks import ROOT, lines
+from checks import ROOT, changed, expect
 from host import Host
-from shifted_clock import ShiftedClock
+from nightly_warehouse import FILES, WATERMARK, Warehouse
+from shifted_bucket import ShiftedBucket
+
+SEED = os.environ.get("NIGHTLY_SEED", "1")
 
 PAGE = ROOT / "docs/tasks/pipelines.md"
-(CRONTAB,) = (block.code.strip() for block in blocks_tested_by(__file__, "tasks/pipelines.md"))
+[CRONTAB] = (block.code for block in blocks_tested_by(__file__, "tasks/pipelines.md"))
+[CRON_COMMAND] = re.findall(r"(?m)^0 \* \* \* \* (.*)", CRONTAB)
 SCRIPTS = {block.argument: block.code for block in blocks_of(PAGE) if block.directive == "file"}
-RETRY, REDO_STEP, RELOAD, REDO_PAST = (
-    re.findall(r"`(.*?)`", row) for row in PAGE.read_text().splitlines() if re.match(r"\| .* \| `leaselock ", row)
-)
-TABLES = ["orders", "customers"]
-MODELS = ["mart all", "publish", "stage customers", "stage orders"]
+[NIGHTLY_PY] = (block.code for block in blocks_of(PAGE) if "def nightly" in block.code)
+TABLE = "\n".join(line.split("|")[2] for line in PAGE.read_text().splitlines() if line.startswith("| "))
+_, SHOW_NIGHTS, SHOW_NIGHT, REDO, RELOAD, START_FROM_WATERMARK, GIVE_UP = re.findall(r"`(.*?)`", TABLE)
+[REDO_STEPS] = re.findall(r"`leaselock (forget steps/.*)`", PAGE.read_text())
+#: The dates in those commands.
+DATES = re.compile(r"2027-01-0(5|\{5,6\})")
 
-#: The programs that the page leaves to its reader. Each calls `step` last, so a kill comes after its output is written.
-PROGRAMS = {
-    "step": """
-        echo "$*" >>lake/steps
-        [ ! -e "lake/broken-$1" ]
-        if [ "$1" = "${STALL:-}" ]; then touch stalled; exec sleep 600; fi""",
-    "jq": f'{shutil.which("jq")} "$@"; step load "$(basename "$(dirname "$3")")"',
-    "hostname": 'basename "$HOME"',
-    "stage.sh": """grep -oh '"[a-z]*-[a-z0-9-]*"' lake/$2/*.json >lake/$1.stage.$2; step stage $2""",
-    "mart.sh": "cat lake/$1.stage.* >lake/$1.mart; step mart $2",
-    "publish.sh": "cp lake/$1.mart lake/$1.published; step publish",
-}
+HOUR = timedelta(hours=1)
+DAY = timedelta(days=1)
+
+
+class Trap:
+    """Calls `action` once, at the `count`th occurrence of an event."""
+
+    def __init__(self, event=None, action=None, count=1):
+        self.event, self.action, self.left = event, action, count
+        # Concurrent requests wait here during the action, so that their client can't get ahead of it.
+        self.mutex = threading.Lock()
+
+    def on_event(self, event):
+        with self.mutex:
+            if event == self.event:
+                self.left -= 1
+                if self.left == 0:
+                    self.action()
+
+    def has_sprung(self):
+        with self.mutex:
+            return self.left <= 0
 
 
 class Pipeline:
-    def __init__(self, site):
-        self.rows = {table: [] for table in TABLES}
-        self.lake = site.folder / "lake"
-        self.lake.mkdir()
-        (site.folder / "store").mkdir()
+    """One version of the page's pipeline: "shell", "python", or "steps" for the shell with a folder for each night."""
 
-        self.clock = ShiftedClock(site.folder / "clock")
-        now = datetime.now(UTC)
-        self.time = now.replace(hour=0, minute=5) + timedelta(days=1)
-        self.clock.skip(self.time - now)
+    def __init__(self, site, version, nightly_py=NIGHTLY_PY):
+        self.version = version
+        self.trap = Trap()
+        #: How often each situation has arisen.
+        self.seen = Counter()
+        self.given_up = set()
+        self.undelivered = []
+        self.warehouse = Warehouse(site, self.on_event)
+        self.bucket = ShiftedBucket(site, self.on_write)
 
-        variables = {"API": self.serve(site), "LEASELOCK_STORE": f"file://{site.folder}/store"}
-        self.a, self.b = (Host(site, name, variables | self.clock.environment) for name in "ab")
-        for host in (self.a, self.b):
-            host.env["PATH"] = f"{host.folder}:{host.env['PATH']}"
-            (host.folder / "lake").symlink_to(self.lake)
-            (host.folder / "tables").write_text("\n".join(TABLES) + "\n")
-            (host.folder / "marts").write_text("all\n")
-            programs = {name: f"#!/bin/sh -e\n{code}\n" for name, code in PROGRAMS.items()}
-            for name, code in (SCRIPTS | programs).items():
-                (host.folder / name).write_text(code)
+        # The first run already has a night to catch up on.
+        self.nights = [f"{self.bucket.now():%F}"]
+        self.warehouse.deliver(self.tonight)
+        variables = self.bucket.environment | {"API": self.warehouse.url, "FIRST_NIGHT": self.tonight}
+        variables["PYTHONPATH"] = os.environ.get("PYTHONPATH", "")
+        self.hosts = self.a, self.b = [Host(site, name, variables) for name in "ab"]
+        self.operator = Host(site, "operator", variables)
+        self.install(site.folder / "lake", nightly_py)
+
+        self.next_night()
+        self.type_in(START_FROM_WATERMARK)
+        self.recover()
+        assert min(self.warehouse.loaded["orders"]) == WATERMARK + 1, "the load has not started at the watermark"
+
+    def install(self, lake, nightly_py):
+        lake.mkdir()
+        files = FILES | SCRIPTS | {"nightly.py": nightly_py}
+        build_in_steps = files.pop("steps/build.sh")
+        if self.version == "steps":
+            files["build.sh"] = build_in_steps
+        for host in self.hosts:
+            (host.folder / "lake").symlink_to(lake)
+            for name, text in files.items():
+                (host.folder / name).write_text(text)
                 (host.folder / name).chmod(0o755)
 
-    def serve(self, site):
-        """Starts the vendor's API, in which a row's id is its position, and returns its URL."""
-        tables = self.rows
+    def on_event(self, event):
+        self.seen[event] += 1
+        self.trap.on_event(event)
 
-        class Handler(BaseHTTPRequestHandler):
-            def do_GET(self):
-                table, since = self.path[1:].split("?since=")
-                rows = tables[table][int(since) :]
-                self.send_response(200)
-                self.end_headers()
-                top = int(since) + len(rows) if rows else None
-                self.wfile.write(json.dumps({"rows": rows, "top": top}).encode())
+    def on_write(self, path):
+        # Skip the store check and the rate limit, whose many writes would crowd out the others.
+        is_of_the_pipeline = re.search(r"/locks/(nightly|load|sales|steps)", path)
+        self.on_event("write" if is_of_the_pipeline else "other write")
 
-        server = site.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Handler))
-        threading.Thread(target=server.serve_forever).start()
-        site.callback(server.shutdown)
-        return f"http://127.0.0.1:{server.server_port}"
+    # --- time and cron ---
 
     @property
-    def day(self):
-        return f"{self.time:%F}"
+    def tonight(self):
+        return self.nights[-1]
 
-    def skip(self, **duration):
-        self.time += timedelta(**duration)
-        self.clock.skip(timedelta(**duration))
+    def next_night(self, has_data=True):
+        """Skips to 00:05. Data that is late arrives with the next night's."""
+        start = datetime.fromisoformat(f"{self.tonight}T00:05Z") + DAY
+        self.bucket.skip(start - self.bucket.now())
+        self.nights.append(f"{start:%F}")
+        for night in self.undelivered:
+            self.warehouse.deliver(night)
+        self.undelivered = [] if has_data else [self.tonight]
+        if has_data:
+            self.warehouse.deliver(self.tonight)
 
-    def add_rows(self):
-        for table, rows in self.rows.items():
-            rows.extend([f"{table}-{len(rows) + offset}" for offset in range(2)])
+    def next_hour(self):
+        self.bucket.skip(HOUR)
 
-    def next_night(self):
-        self.skip(days=1)
-        self.add_rows()
+    def start_cron(self, host):
+        if self.version == "python":
+            return host.start(sys.executable, "nightly.py")
+        return host.start("sh", "-c", CRON_COMMAND)
 
-    def start_cron(self, host, **variables):
-        return host.start("sh", "-c", CRONTAB.removeprefix("*/10 * * * *"), **variables)
+    def cron(self, *hosts):
+        """Makes cron's call on these hosts, or on both at once. Returns whether all the calls succeeded."""
+        jobs = [self.start_cron(host) for host in hosts or self.hosts]
+        codes = [job.code() for job in jobs]
+        for job in jobs:
+            assert job.returncode != 0 or job.printed() == "", f"cron would send a mail: {job.output()}"
+        return not any(codes)
 
-    def cron(self):
-        """Runs the crontab line on both hosts at once, and returns the steps that ran."""
-        for job in [self.start_cron(host) for host in (self.a, self.b)]:
-            assert job.code() == 0, job.output()
-        return self.take_steps()
+    def kill(self, host, start, event, count=1):
+        """Calls `start`, and cuts the power of `host` at an event of the job that it returns."""
+        self.trap = Trap(event, host.die, count)
+        job = start()
+        job.code()
+        assert self.trap.has_sprung(), f"the job has ended before {event} {count}: {job.output()}"
+        expect(job.returncode, -signal.SIGKILL, "the end of the job")
+        self.trap = Trap()
 
-    def take_steps(self):
-        steps = sorted(lines(self.lake / "steps"))
-        (self.lake / "steps").write_text("")
-        return steps
+    def recover(self, *hosts):
+        """Lets cron run, which must build every night that can be built."""
+        unbuildable = {*self.warehouse.broken, *self.undelivered} - self.given_up
+        expect(self.cron(*hosts), not unbuildable, "whether cron's calls succeeded")
+        expect(set(self.wrong_nights()), unbuildable, "the nights that don't match their source")
+        expect(self.status(), "red" if unbuildable else "green", "the status")
 
-    def type_in(self, command, day=None, code=0):
-        """Runs one of the page's commands for `day`. There's no terminal, so `forget` gets --max-keys."""
-        command = re.sub(r"2027-01-0\d", day or self.day, command).replace(" forget ", " forget --max-keys 9 ")
-        job = self.a.start("bash", "-c", command)
-        assert job.code() == code, job.output()
-        return job.output()
+    # --- the invariant ---
 
-    def check_published(self, day=None):
-        published = sorted(json.loads(row) for row in lines(self.lake / f"{day or self.day}.published"))
-        assert published == sorted(row for rows in self.rows.values() for row in rows)
+    def wrong_nights(self):
+        return [
+            night for night in self.nights if night not in self.given_up and not self.warehouse.matches_source(night)
+        ]
+
+    def status(self):
+        """Returns "red", "running" or "green", and checks the invariant."""
+        status = self.operator.start("leaselock", "status", "--json")
+        assert status.code() in (0, 1), status.output()
+        jobs = [json.loads(line) for line in status.printed().splitlines()]
+        wrong = self.wrong_nights()
+        if status.returncode == 1:
+            self.seen["red with a wrong night"] += bool(wrong)
+            return "red"
+        if any(job["health"] != "ok" for job in jobs):
+            return "running"
+
+        # `status` gives cron an hour to start the night.
+        excused = [self.tonight] if self.bucket.now().hour == 0 else []
+        assert wrong in ([], excused), f"status is green, but these nights are wrong: {wrong}"
+        self.seen["green"] += 1
+        return "green"
+
+    # --- repairs ---
+
+    def show(self, name):
+        return json.loads(self.operator.run("leaselock", "show", "--json", name))
+
+    def arguments(self, command, nights):
+        """Adapts one of the page's commands to `nights`. As `forget` demands, leaves out those that never started."""
+        names = self.operator.run("leaselock", "ls", "--names").split() if nights else []
+        words = []
+        for word in command.split():
+            if DATES.search(word):
+                wanted = [DATES.sub(night, word) for night in nights]
+                words += [start for start in wanted if any(name.startswith(start) for name in names)]
+            else:
+                words.append(word)
+        # This replaces the confirmation at the terminal.
+        return [*words, "--max-keys", "30"] if words[0] == "forget" else words
+
+    def type_in(self, command, *nights):
+        return self.operator.run("leaselock", *self.arguments(command, nights))
+
+    def redo(self, night):
+        """Changes a night's model, and repairs that night."""
+        self.warehouse.models[night] += 1
+        self.type_in(REDO_STEPS if self.version == "steps" else REDO, night)
+
+    def reload_command(self, cursor):
+        job = self.show("load/orders")
+        # The page forbids a cursor past the job's own, which lags after a missed night or another rewind.
+        cursor = min(cursor, int(job.get("done", {}).get("cursor") or job["cursor"]))
+        command = changed(RELOAD, "100", str(cursor))
+        return changed(command, "sales/", "steps/2027-01-05/ sales/") if self.version == "steps" else command
+
+    def reload(self, nights, is_killed=False):
+        """Corrects some nights' orders at the vendor, and repairs those nights."""
+        cursor = self.warehouse.correct_orders(nights)
+        if is_killed:
+            arguments = self.arguments(self.reload_command(cursor), nights)
+            self.kill(self.operator, lambda: self.operator.start("leaselock", *arguments), "write")
+            # Cron starts before the repair is repeated, and may build on old rows. The invariant doesn't hold here.
+            self.cron(self.a)
+        self.type_in(self.reload_command(cursor), *nights)
+
+    def give_up(self, night):
+        self.type_in(GIVE_UP, night)
+        self.given_up.add(night)
 
 
-@pytest.fixture
-def pipeline(site):
-    """Provides a pipeline whose first night is done."""
-    pipeline = Pipeline(site)
-    pipeline.add_rows()
-    assert pipeline.cron() == ["load customers", "load orders", *MODELS]
-    pipeline.check_published()
-    return pipeline
+KILLS = ["upsert", "stage", "mart", "publish", "write", "write"]
+FAULTS = [*KILLS, "missed", "late data", "broken", "given up"]
+REPAIRS = ["redo"] * 3 + ["reload"] * 4 + ["killed reload"] * 2 + [None]
+#: Whether cron gets another call in after the repair. If not, the next night's fault strikes the pending repair.
+RECOVERIES = [True] * 6 + [False] * 4
+#: Every night has at least this many writes: three for each of the three jobs, and two for the night's key.
+WRITES_PER_NIGHT = 11
 
 
-def test_other_host_finishes_the_night_after_a_kill_in_any_stage(pipeline):
-    for stage in ["load", "stage", "mart", "publish"]:
+def play_fault(pipeline, dice, fault):
+    pipeline.next_night(has_data=fault != "late data")
+    pipeline.warehouse.broken = pipeline.given_up | ({pipeline.tonight} if fault in ("broken", "given up") else set())
+    host = dice.choice(pipeline.hosts)
+    if fault in KILLS:
+        count = dice.randint(1, WRITES_PER_NIGHT) if fault == "write" else 1
+        pipeline.kill(host, lambda: pipeline.start_cron(host), fault, count)
+    elif fault != "missed":
+        pipeline.recover(host)
+    if fault == "given up":
+        pipeline.give_up(pipeline.tonight)
+
+
+def play_repair(pipeline, dice, repair):
+    nights = [night for night in pipeline.nights if night not in [*pipeline.given_up, *pipeline.undelivered]]
+    if repair == "redo":
+        pipeline.redo(dice.choice([night for night in nights if night in pipeline.warehouse.published]))
+    else:
+        pipeline.reload(nights[-dice.randint(1, 3) :], is_killed=repair == "killed reload")
+
+
+@pytest.mark.parametrize("version", ["shell", "python", "steps"])
+def test_green_status_means_that_every_night_matches_its_source(site, version):
+    dice = random.Random(f"{SEED} {version}")
+    pipeline = Pipeline(site, version)
+    seen = pipeline.seen
+
+    plans = (dice.sample(choices, len(choices)) for choices in (FAULTS, REPAIRS, RECOVERIES))
+    for fault, repair, recovers in zip(*plans, strict=True):
+        print(f"seed {SEED}, after {pipeline.tonight}: {fault=}, {repair=}, {recovers=}")
+        play_fault(pipeline, dice, fault)
+        pipeline.status()
+        pipeline.next_hour()
+        pipeline.status()
+        if repair:
+            seen["repair after a crash"] += pipeline.show("nightly")["state"] == "expired"
+            play_repair(pipeline, dice, repair)
+            expect(pipeline.status(), "red", "the status after a repair")
+        if recovers:
+            pipeline.recover()
+
+    pipeline.next_night()
+    pipeline.warehouse.broken = pipeline.given_up
+    pipeline.recover()
+
+    # `kill` has checked that each kill struck. The plans guarantee these numbers for every seed.
+    print(seen)
+    assert seen["repair after a crash"] >= 3
+    assert seen["red with a wrong night"] >= 9
+    assert seen["green"] >= 6
+    assert seen["publish"] > len(pipeline.nights), "no night was built twice"
+
+
+@pytest.mark.parametrize("version", ["shell", "python"])
+def test_failed_night_stays_red_until_it_is_built(site, version):
+    pipeline = Pipeline(site, version)
+    pipeline.next_night()
+    failed = pipeline.tonight
+    pipeline.warehouse.broken.add(failed)
+    pipeline.recover()
+
+    pipeline.next_night()
+    expect(pipeline.status(), "red", "the status before the next night's first call")
+    pipeline.recover()
+    assert pipeline.warehouse.matches_source(pipeline.tonight), "the failed night has held up a later one"
+    assert re.findall(r'"(\d{4}-\d\d-\d\d)" after', pipeline.type_in(SHOW_NIGHTS)) == [failed]
+    assert re.search("(?i)error:? 500", pipeline.type_in(SHOW_NIGHT, failed))
+
+    pipeline.warehouse.broken.clear()
+    expect(pipeline.status(), "red", "the status before the night is built")
+    builds = pipeline.seen["publish"]
+    pipeline.recover()
+    expect(pipeline.seen["publish"] - builds, 1, "the nights that were built")
+
+
+@pytest.mark.parametrize("version", ["shell", "python"])
+def test_outage_of_one_host_stays_green(site, version):
+    pipeline = Pipeline(site, version)
+    # Each host does a night's work, and is then down for a whole night.
+    for host in [pipeline.a, pipeline.b, pipeline.a]:
         pipeline.next_night()
-        stalled = pipeline.a.folder / "stalled"
-        pipeline.start_cron(pipeline.a, STALL=stage).runs_until(stage, stalled.exists)
-        pipeline.a.die()
-        stalled.unlink()
-        pipeline.take_steps()
-
-        pipeline.skip(minutes=10)
-        assert any(step.startswith(stage) for step in pipeline.cron())
-        pipeline.check_published()
+        expect(pipeline.status(), "green", "the status before the night's first call")
+        pipeline.recover(host)
+        pipeline.bucket.skip(12 * HOUR)
+        expect(pipeline.status(), "green", "the status at noon")
 
 
-def test_rows_of_a_night_that_never_succeeded_are_loaded_once(pipeline):
+def overtake_paused_host(pipeline, step):
+    """Pauses a host that has read tonight's orders, lets the other publish corrected ones, and resumes the first."""
     pipeline.next_night()
-    (pipeline.lake / "broken-load").touch()
-    assert pipeline.start_cron(pipeline.a).code() != 0
-    assert len(list(pipeline.lake.glob("orders/*.json"))) == 2, "the failed load has written its file"
-    (pipeline.lake / "broken-load").unlink()
+    paused = []
 
-    pipeline.next_night()
-    pipeline.cron()
-    pipeline.check_published()
+    def pause():
+        paused.extend(pipeline.a.processes())
+        for process in paused:
+            process.suspend()
 
+    pipeline.trap = Trap(step, pause)
+    job = pipeline.start_cron(pipeline.a).runs_until(step, pipeline.trap.has_sprung)
+    pipeline.next_hour()
+    pipeline.reload([pipeline.tonight])
+    pipeline.recover(pipeline.b)
 
-def test_failed_night_is_shown_and_retried(pipeline):
-    pipeline.next_night()
-    (pipeline.lake / "broken-mart").touch()
-    for _ in range(3):
-        assert pipeline.start_cron(pipeline.a).code() != 0
-    (pipeline.lake / "broken-mart").unlink()
-    pipeline.take_steps()
-    assert pipeline.start_cron(pipeline.a).code() == 123
-    assert '"all" after 3 attempts' in pipeline.type_in("leaselock show sales/2027-01-08")
-
-    pipeline.type_in(*RETRY)
-    assert pipeline.cron() == ["mart all", "publish"]
-    pipeline.check_published()
+    for process in paused:
+        process.resume()
+    job.code()
+    return job
 
 
-def test_step_is_redone_and_a_table_reloaded(pipeline):
-    pipeline.next_night()
-    pipeline.cron()
-    (pipeline.lake / f"{pipeline.day}.stage.orders").write_text("")
-    pipeline.type_in(*REDO_STEP)
-    assert pipeline.cron() == ["mart all", "publish", "stage orders"]
-    pipeline.check_published()
+@pytest.mark.parametrize("checks_guard", [True, False], ids=["the page", "control"])
+def test_paused_python_load_does_not_overwrite_its_successors_rows(site, checks_guard):
+    pipeline = Pipeline(site, "python", NIGHTLY_PY if checks_guard else changed(NIGHTLY_PY, r"guard\.check\(\)", ""))
+    overtake_paused_host(pipeline, "fetch")
 
-    pipeline.rows["orders"][-1] = "orders-corrected"
-    pipeline.rows["orders"].append("orders-late")
-    printed = pipeline.type_in(*RELOAD)
-    assert re.search(r'load/orders: .* cursor "2" .* stands', printed), printed
-    assert re.search(r"nightly/a: .* no cursor; .* stands", printed), printed
-    assert pipeline.cron() == ["load orders", *MODELS]
-    pipeline.check_published()
-
-    pipeline.next_night()
-    pipeline.cron()
-    pipeline.check_published()
+    source, loaded = pipeline.warehouse.source["orders"], pipeline.warehouse.loaded["orders"]
+    expect(all(row == source[number] for number, row in loaded.items()), checks_guard, "whether the rows are right")
 
 
-def test_past_night_is_redone(pipeline):
-    past = pipeline.day
-    pipeline.skip(days=3)
-    pipeline.cron()
-    (pipeline.lake / f"{past}.published").unlink()
+def test_paused_python_build_does_not_overwrite_its_successors_night(site):
+    pipeline = Pipeline(site, "python")
+    job = overtake_paused_host(pipeline, "mart")
 
-    for command in REDO_PAST:
-        pipeline.type_in(command, past)
-    assert pipeline.take_steps() == MODELS
-    pipeline.check_published(past)
-    assert pipeline.cron() == []
-
-
-def test_rewind_brings_back_the_rows_of_a_deleted_file(pipeline):
-    for _ in range(2):
-        pipeline.next_night()
-        pipeline.cron()
-    (pipeline.lake / "orders/after-2.json").unlink()
-
-    printed = pipeline.a.run("leaselock", "forget", "--force", "load/orders")
-    assert re.search(r'cursor "4" .* rewind', printed), printed
-    rewind = """sh -c 'echo 2 >"$LEASELOCK_CURSOR_FILE"'"""
-    pipeline.type_in(f"leaselock run --once-per @daily --timezone UTC load/orders -- {rewind}")
-    (pipeline.lake / "orders/after-4.json").unlink()
-
-    pipeline.next_night()
-    pipeline.cron()
-    pipeline.check_published()
+    assert "Lost" in job.output()
+    expect(pipeline.wrong_nights(), [], "the nights that don't match their source")
+    expect(pipeline.status(), "green", "the status")
