@@ -12,7 +12,7 @@ import functools
 import inspect
 
 from ._names import Template
-from ._signatures import has_unknown_wrapper, hide_parameter, signature_of, without_parameter
+from ._signatures import accepts, has_unknown_wrapper, hide_parameter, signature_of, without_parameter
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -44,7 +44,6 @@ class Decorated:
     """
 
     def __init__(self, work: Callable[..., Any]) -> None:
-        refuse_generator(work)
         self._work = work
         self._signature = signature_of(work)
         # Hide `guard`, because Airflow, Prefect, Dagster and FastAPI pass an argument for every parameter they find.
@@ -91,6 +90,13 @@ class Decorated:
         bound = self._public_signature.bind(*arguments, **named)
         bound.apply_defaults()
         return bound.args, bound.kwargs
+
+    def lacks_guard(self, arguments: Any, named: Any) -> bool:
+        """Return True if a direct call with these arguments would fail only for want of `guard`."""
+        # An unknown decorator may supply `guard` itself.
+        if not self._wants_guard or self._has_unknown_wrapper:
+            return False
+        return accepts(self._public_signature, arguments, named) and not accepts(self._signature, arguments, named)
 
     def bind(self, guard: Leased, arguments: Any, named: Any) -> Callable[[], Any]:
         """Bind the function to the caller's arguments, and `guard` if it takes it."""

@@ -28,6 +28,14 @@ def signature_of(work: Callable[..., Any]) -> inspect.Signature:
     return inspect.signature(work)
 
 
+def accepts(signature: inspect.Signature, arguments: Any, named: Any) -> bool:
+    try:
+        signature.bind(*arguments, **named)
+    except TypeError:
+        return False
+    return True
+
+
 def without_parameter(signature: inspect.Signature, name: str) -> inspect.Signature:
     return signature.replace(parameters=[each for each in signature.parameters.values() if each.name != name])
 

@@ -55,6 +55,8 @@ def test_annotations_of_parameters_are_not_evaluated(store, tool):
     for order, work in enumerate(forms):
         assert getattr(store, tool)("pay/{order}")(work)(order=order) == order
         assert store.once(f"run/{order}").run(plain, order) == order
+        assert store.once(f"guarded/{order}").run(guarded, order) == order
+        assert store.once(f"own/{order}").run(guarded, "a guard", order) == order
         assert store.each(f"each/{order}").run([1], work)["done"] == 1
     assert evaluated == []
 
