@@ -98,6 +98,10 @@ def to_text(value: object) -> str:
     return str.encode(value).decode()
 
 
+def to_optional_text(value: object) -> str | None:
+    return None if value is None else to_text(value)
+
+
 def to_name(value: object) -> str:
     """Convert a name or key, with hints for two common mistakes."""
     if not isinstance(value, str):
@@ -175,8 +179,7 @@ def operator_request(what: str, expect: Any, force: bool, reason: str | None, by
     selects_something = is_forced if token is None else token <= MAX_TOKEN
     if not selects_something:
         raise ValueError(f"pass expect=TOKEN of the {what}, or force=True")
-    texts = {name: None if text is None else to_text(text) for name, text in (("reason", reason), ("by", by))}
-    return {"expect": token, **texts}
+    return {"expect": token, "reason": to_optional_text(reason), "by": to_optional_text(by)}
 
 
 def pickled_call(function: Any, *arguments: Any, named: dict[str, Any] | None = None) -> tuple[Any, ...]:

@@ -1,4 +1,4 @@
-"""Types for arguments and reports. `leaselock.status` re-exports the ones from `Owner` to `Verdict`.
+"""Types for arguments and reports. `leaselock.status` re-exports those for `status`, `inspect`, `show` and `forget`.
 
 Our other modules import these only under `TYPE_CHECKING`, because importing `typing` is slow.
 """
@@ -61,6 +61,8 @@ class PastHolder(_Interval):
     ended: str
     by: str | None
     reason: str | None
+    #: The cursor that a scheduled job's success left, if it has at most 100 bytes.
+    cursor: NotRequired[str]
 
 
 class Waiter(TypedDict):
@@ -218,7 +220,7 @@ class PruneReport(TypedDict):
 
 
 class ItemFailure(TypedDict):
-    """A batch item whose last attempt was unsuccessful. Only `Each.inspect` reads the `last_line` of its output."""
+    """A batch item whose last attempt was unsuccessful. A batch's own report has no `last_line` of output."""
 
     item: Any
     key: str
@@ -258,6 +260,52 @@ class BatchInfo(TypedDict):
     interrupted: list[ItemFailure]
     not_started: int
     changed_at: str | None
+
+
+class View(TypedDict, total=False):
+    """The result of `Store.show`. Which fields it has depends on what the name refers to."""
+
+    # A lock or key has the fields of `LockInfo`. A base class would make them required.
+    name: str
+    kind: Literal["lock", "rwlock", "semaphore", "once"] | None
+    state: Literal["absent", "free", "held", "expired", "done", "failed", "unreadable"]
+    token: int | None
+    holders: list[Holder]
+    limit: int
+    waiters: list[Waiter]
+    payload: Any
+    done: Completed
+    attempts: int
+    period: PeriodInfo
+    cursor: str
+    history: list[PastHolder]
+    last_modified: str | None
+    problem: str | None
+    #: The kept output of the last failure.
+    output: str
+
+    # A batch has the fields of `BatchInfo`. It can share its name with a lock or key.
+    prefix: str
+    first_list_length: int
+    succeeded: int
+    expired: int
+    running: list[RunningItem]
+    failures: list[ItemFailure]
+    interrupted: list[ItemFailure]
+    not_started: int
+    changed_at: str | None
+    #: The kept output of up to three failed items, by key.
+    item_outputs: dict[str, str]
+
+    #: A folder's keys and batches, or None if there are more than 100. A folder also has a `prefix`.
+    steps: "list[View] | None"
+
+
+class RepairReport(TypedDict):
+    """The keys that `Store.forget` forgot, and the cursor that each job's next run receives."""
+
+    keys: list[str]
+    cursors: dict[str, str | None]
 
 
 class Leader(TypedDict):

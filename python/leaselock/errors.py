@@ -32,6 +32,8 @@ class Timeout(LeaselockError, TimeoutError):
     `Lock.inspect()["holders"]`. With several holders, it describes the one that
     acquired the lock first. It's None if the lock had no holder but other
     waiters were ahead of you.
+
+    `Store.forget` raises this without waiting, if any of its work is running.
     """
 
     holder: dict[str, Any] | None = None
@@ -210,6 +212,7 @@ class NotHeld(LeaselockError, RuntimeError):
     - release a `Lock` that this thread or task hasn't acquired
     - break the lease of a free lock
     - call `Once.forget` on a key with no recorded success or failed attempts
+    - call `Store.forget` with a name that has no records
     """
 
 

@@ -1,4 +1,4 @@
-"""Types for annotating the results of `Store.status` and `inspect`.
+"""Types for annotating the results of `Store.status`, `Store.show`, `Store.forget` and `inspect`.
 
 The fields match `leaselock status --json` and `leaselock show --json`.
 Timestamps are RFC 3339 strings.
@@ -6,8 +6,10 @@ Timestamps are RFC 3339 strings.
 
 from ._overview import Overview
 from ._types import (
+    BatchInfo,
     Completed,
     Holder,
+    ItemFailure,
     LockInfo,
     LockVerdict,
     Owner,
@@ -16,14 +18,19 @@ from ._types import (
     PeriodVerdict,
     QuorumInfo,
     QuorumMember,
+    RepairReport,
+    RunningItem,
     Verdict,
+    View,
     Wait,
     Waiter,
 )
 
 __all__ = [
+    "BatchInfo",
     "Completed",
     "Holder",
+    "ItemFailure",
     "LockInfo",
     "LockVerdict",
     "Overview",
@@ -33,7 +40,10 @@ __all__ = [
     "PeriodVerdict",
     "QuorumInfo",
     "QuorumMember",
+    "RepairReport",
+    "RunningItem",
     "Verdict",
+    "View",
     "Wait",
     "Waiter",
 ]

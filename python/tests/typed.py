@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import ParamSpec, TypeVar, assert_type
 
 import leaselock
-from leaselock.status import Verdict
+from leaselock.status import RepairReport, Verdict, View
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -147,7 +147,7 @@ def decorators_keep_the_types_of_arguments(store: leaselock.Store) -> int:
 
 
 async def once_checks_the_arguments_of_its_work(
-    once: leaselock.Once, callback: Callable[[], Awaitable[str]], pool: Executor
+    once: leaselock.Once, callback: Callable[[], Awaitable[str]], pool: Executor, outer: leaselock.Guard
 ) -> None:
     def charge(order: int, *, work: str = "") -> str:
         return work
@@ -155,9 +155,19 @@ async def once_checks_the_arguments_of_its_work(
     async def charge_async(order: int) -> str:
         return ""
 
-    def with_guard(guard: leaselock.Run) -> str:
+    def with_guard(guard: leaselock.ScheduledRun, order: int) -> str:
         return guard.key
 
+    async def with_guard_async(guard: leaselock.Run, order: int) -> str:
+        return guard.key
+
+    def with_own_guard(guard: leaselock.Guard) -> int:
+        return guard.token
+
+    assert_type(once.run(with_guard, 7), str)
+    assert_type(once.run(with_own_guard, outer), int)
+    assert_type(await once.run_async(with_guard_async, order=7), str)
+    once.run(lambda guard: guard.key)
     assert_type(once.run(charge, 7, work="a"), str)
     assert_type(await once.run_async(callback), str)
     assert_type(await once.run_async(charge_async, order=7), str)
@@ -165,10 +175,12 @@ async def once_checks_the_arguments_of_its_work(
     assert_type(await once.run_async(lambda: pool.submit(charge, 7)), str)
 
     # If mypy accepted these calls, it would report the ignore comments as unused.
-    once.run(with_guard)  # type: ignore[call-arg]
-    once.run(charge, "7")  # type: ignore[arg-type]
-    await once.run_async(charge_async, "7")  # type: ignore[arg-type]
-    await once.run_async(charge, 7)  # type: ignore[arg-type]
+    once.run(charge)  # type: ignore[call-overload]
+    once.run(with_guard)  # type: ignore[call-overload]
+    once.run(with_guard, "7")  # type: ignore[call-overload]
+    once.run(charge, "7")  # type: ignore[call-overload]
+    await once.run_async(charge_async, "7")  # type: ignore[call-overload]
+    await once.run_async(charge, 7)  # type: ignore[call-overload]
 
 
 async def generic_wrapper(
@@ -196,6 +208,22 @@ async def inspect_has_types(store: leaselock.Store, quorum: leaselock.Quorum) ->
         assert_type(done["token"], int)
     assert_type(next(store.list())["waiters"][0]["since"], str)
     assert_type(quorum.lock("a").inspect()["members"][0]["url"], str)
+
+
+async def repairs_have_types(store: leaselock.Store) -> None:
+    view = assert_type(await store.show_async("night"), View)
+    for step in view.get("steps") or []:
+        assert_type(step.get("failures", [])[0]["key"], str)
+        assert_type(step.get("item_outputs", {})["night/sales/a"], str)
+    assert_type(store.show("load").get("history", [])[0].get("cursor"), str | None)
+
+    assert_type(store.forget("load", "nightly", max_keys=2, cursor="100")["cursors"]["load"], str | None)
+    assert_type(await store.forget_async("load", max_keys=1, clear_cursor=True, dry_run=True), RepairReport)
+
+    # If mypy accepted these, it would report the ignore comments as unused.
+    view["stepps"]  # type: ignore[typeddict-item]
+    store.forget("load")  # type: ignore[call-arg]
+    store.forget("load", max_keys=1, cursor=100)  # type: ignore[arg-type]
 
 
 def several(stores: list[leaselock.Store]) -> dict[str, int]:
