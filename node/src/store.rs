@@ -20,6 +20,19 @@ struct OpenOptions {
     check: Option<bool>,
 }
 
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct RepairOptions {
+    max_keys: usize,
+    cursor: Option<String>,
+    #[serde(default)]
+    clear_cursor: bool,
+    #[serde(default)]
+    dry_run: bool,
+    reason: Option<String>,
+    by: Option<String>,
+}
+
 /// Wraps the library's builder. Calling `open` consumes it.
 #[napi]
 pub struct StoreBuilder {
@@ -120,6 +133,32 @@ impl Store {
     pub fn retire(&self, name: String) -> Call {
         let store = Rc::clone(&self.inner);
         Call::new(async move { store.retire(&name).await.map_err(errors::from_library) })
+    }
+
+    /// Resolves to the `View` of a lock, a key, a batch or a folder, as JSON.
+    #[napi(catch_unwind)]
+    pub fn show(&self, name: String) -> Call {
+        let store = Rc::clone(&self.inner);
+        Call::reporting(async move { store.show(&name).await })
+    }
+
+    /// Forgets `names`, and resolves to a `RepairReport` as JSON. `options` is `RepairOptions` as
+    /// JSON.
+    #[napi(catch_unwind)]
+    pub fn forget(&self, names: Vec<String>, options: String) -> napi::Result<Call> {
+        let given: RepairOptions = options::parse(&options)?;
+        let mut repair = self.inner.forget(names).max_keys(given.max_keys);
+        set_given!(repair: cursor(given.cursor));
+        if given.clear_cursor {
+            repair = repair.clear_cursor();
+        }
+        Ok(Call::reporting(async move {
+            let plan = repair.plan().await?;
+            if !given.dry_run {
+                plan.forget(given.by.as_deref(), given.reason.as_deref()).await?;
+            }
+            Ok(plan)
+        }))
     }
 
     /// Releases all locks and cancels all waits.

@@ -20,12 +20,13 @@ use crate::listener::{Listener, Notifier, notifier};
 
 /// The `tracing` targets that we forward, each with its Node.js warning code. They cover events
 /// that no error or guard reports. The CLI prints them too.
-const CODES: [(&str, &str); 6] = [
+const CODES: [(&str, &str); 7] = [
     ("leaselock::store_check", "LEASELOCK_STORE_CHECK"),
     ("leaselock::schedule", SCHEDULE),
     ("leaselock::resized", "LEASELOCK_RESIZED"),
     ("leaselock::release", "LEASELOCK_RELEASE"),
     ("leaselock::unrecorded", "LEASELOCK_UNRECORDED"),
+    ("leaselock::output", "LEASELOCK_OUTPUT"),
     ("leaselock::proxy", "LEASELOCK_PROXY"),
 ];
 

@@ -56,6 +56,14 @@ test("a scheduled job warns of a result that is not stored only if that looks li
   assert.match(warnings[0], /^LeaselockWarning LEASELOCK_RESULT: codec: .*encode failed.*no date/);
 });
 
+test("setting the cursor of a job that has never run warns, in case its name is misspelt", async (t) => {
+  const warnings = collectWarnings(t);
+
+  await fakeStore(t).store.forget(["lod"], { maxKeys: 1, cursor: "100" });
+
+  assert.match(warnings[0], /^LeaselockWarning LEASELOCK_SCHEDULE: .*lod/);
+});
+
 test("a call that is skipped for the success of another schedule says so", async (t) => {
   const warnings = collectWarnings(t);
   const { store } = fakeStore(t);

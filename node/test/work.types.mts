@@ -7,7 +7,9 @@ import {
   type Once,
   open,
   type Plain,
+  type RepairReport,
   type Run,
+  type View,
 } from "leaselock";
 import { FakeStore } from "leaselock/testing";
 
@@ -149,3 +151,14 @@ await forPlain(async () => new Date());
 export const forAnything = <T,>(work: () => Promise<T>) => once.run(work);
 // @ts-expect-error: the work gets a `Run`.
 await once.run((order: number) => order);
+
+const view: View = await store.show("night");
+exactly<View[] | null | undefined>()(view.steps);
+exactly<string | undefined>()(view.failures?.[0]?.key);
+exactly<string | undefined>()(view.history?.[0]?.cursor);
+const repair: RepairReport = await store.forget(["load"], { maxKeys: 1, cursor: "100", dryRun: undefined });
+exactly<Record<string, string | null>>()(repair.cursors);
+// @ts-expect-error: a repair needs a limit.
+await store.forget(["load"], { clearCursor: true });
+// @ts-expect-error: the names are an array.
+await store.forget("load", { maxKeys: 1 });

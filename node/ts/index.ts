@@ -49,5 +49,6 @@ export { Lock } from "./lock.js";
 export type { Codec, CodedOnce, Forgotten, Once, OnceOptions, OncePer, OncePerOptions } from "./once.js";
 export { type OpenOptions, open } from "./open.js";
 export type { CallOptions, ForgetOptions, LeaseOptions, LockOptions } from "./options.js";
+export type { RepairOptions, RepairReport, View } from "./repair.js";
 export type { LockVerdict, Overview, StatusOptions, Verdict, Wait } from "./status.js";
 export { Quorum, Store } from "./store.js";

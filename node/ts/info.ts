@@ -59,6 +59,8 @@ export interface PastHolder {
   /** The operator who ended the hold. */
   by: string | null;
   reason: string | null;
+  /** The cursor that a scheduled job's success left, if it has at most 100 bytes. */
+  cursor?: string;
 }
 
 /** A snapshot of a lock's or key's record. The record may have changed since it was read. */
@@ -168,8 +170,8 @@ export interface QuorumMember {
   problem: string | null;
 }
 
-/** Fields that hold user data, which must not be converted. */
-const VERBATIM = new Set(["payload", "result"]);
+/** Fields that hold user data, or whose keys are the user's names. They must not be converted. */
+const VERBATIM = new Set(["payload", "result", "cursors", "item_outputs"]);
 const TIME = /^(at|since|from|to|start|end|last_modified)$|_at$/;
 
 /** @internal Parses a JSON report from the Rust core, converting keys to camel case and timestamps to `Date`. */

@@ -80,7 +80,7 @@ export interface CallOptions {
   signal?: AbortSignal | undefined;
 }
 
-/** Options for `forget`. */
+/** Options for `Once.forget`. */
 export interface ForgetOptions {
   /**
    * The fencing token of the success or last failure to erase, as shown by `inspect()`. If the work has run again since
