@@ -16,5 +16,7 @@ from shop import load_orders
 
 @asset
 def orders():
-    with leaselock.open("s3://lake/locks").lock("etl/orders", timeout=600):
-        yield Output(load_orders())
+    with leaselock.open("s3://lake/locks").lock("etl/orders", timeout=600) as guard:
+        rows = load_orders()
+        guard.check()  # if the lock was lost, the asset may have newer rows
+        yield Output(rows)

@@ -4,7 +4,7 @@
 # Two jobs can both create the same table, even with `mode="error"`, and the later schema replaces the earlier one. So
 # even append-only jobs must create the table under the exclusive lock.
 #
-# A plain append isn't safe to retry, because a commit that raises may be in the table.
+# This append isn't safe to retry, because a commit that raises may be in the table.
 #
 # ruff: noqa: F821
 

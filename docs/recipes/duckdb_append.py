@@ -3,7 +3,7 @@
 #
 # - While one process has the file open for writing, no other process can open it at all. Read-only jobs should
 #   therefore take `store.read_lock("shop")` and connect with `read_only=True`.
-# - A plain append isn't safe to retry, because a commit that raises may be in the table.
+# - This append isn't safe to retry, because a commit that raises may be in the table.
 #
 # ruff: noqa: F821
 

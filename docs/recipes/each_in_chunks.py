@@ -30,8 +30,9 @@ def split(files: list[str]) -> Iterator[str]:
         yield json.dumps(chunk)
 
 
-def load_chunk(chunk: str) -> None:
+def load_chunk(chunk: str, guard: leaselock.Run) -> None:
     for file in json.loads(chunk):
+        guard.check()  # if the lease was lost, another worker has this chunk
         load(file)
 
 

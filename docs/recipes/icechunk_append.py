@@ -2,7 +2,7 @@
 #
 # - Don't replace the lock with retries on `ConflictError`. Without the lock, Icechunk can raise that error for a commit
 #   that it did store.
-# - A plain append isn't safe to retry, because a commit that raises may be in the table.
+# - This append isn't safe to retry, because a commit that raises may be in the table.
 #
 # ruff: noqa: F821
 

@@ -3,7 +3,7 @@
 #
 # - An append that starts before the table exists replaces whatever other jobs write in the meantime. Create the empty
 #   table first, under the exclusive lock or with `once`. If you ever drop the table, `forget` the key too.
-# - A plain append isn't safe to retry, because a commit that raises may be in the table.
+# - This append isn't safe to retry, because a commit that raises may be in the table.
 # - Don't pass a lock as Lance's `commit_lock` on a store with conditional writes, because Lance then disables its own
 #   protection.
 #

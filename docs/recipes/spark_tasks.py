@@ -4,6 +4,8 @@
 # Spark may repeat a task, so this uses `once` rather than a lock. The work must still be safe to repeat, and return at
 # most a small JSON value. Pass the days as strings, so that each day maps to one key. A task that's reported as
 # cancelled may keep running, and then holds its key until it ends.
+#
+# Give `load_orders` a `guard` parameter, and call `guard.check()` just before it writes.
 
 # pip install pyspark==4.3.0
 import leaselock

@@ -4,6 +4,7 @@
 # - Give the work its own timeout, for example on each request. Temporal's timeout can't interrupt a blocking call, so
 #   an attempt that hangs in one keeps holding the key, and every retry waits for it.
 # - The work must still be safe to repeat, and return at most a small JSON value.
+# - Give `load_orders` a `guard` parameter, and call `guard.check()` just before it writes.
 
 # pip install temporalio==1.38.0
 from datetime import timedelta

@@ -731,6 +731,20 @@ class Scenes:
         self.break_lease(lambda store: store.write_lock("daily"))
         expect(rows_after_a_retry(naive, f"{self.share}/daily.parquet"), "ComputeError", "a directory")
 
+    def polars_lost_lock(self, code):
+        """A job reads the file and then loses the lock. The next holder adds row 2."""
+        import polars
+
+        def ids_after(code):
+            polars.DataFrame({"id": [0]}).write_parquet(f"{self.lake}/daily.parquet")
+            next_code = code.replace("orders]", "orders + 1]")
+            error = self.freeze(code, "daily = ", "daily", {"orders": polars.DataFrame({"id": [1]})}, next_code)
+            expect(error, "Lost", "the error of the frozen job")
+            return polars.read_parquet(f"{self.lake}/daily.parquet")["id"].to_list()
+
+        expect(ids_after(changed(code, r"guard\.check\(\)", "")), [0, 1], "a job that doesn't check its guard")
+        expect(ids_after(code), [0, 2], "a job that checks it")
+
     def duckdb_reordered_columns(self, code):
         """The table has the same name as the job's variable, but its columns are in a different order."""
         import duckdb

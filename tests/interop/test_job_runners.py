@@ -672,6 +672,18 @@ class TestDagster(Scheduler):
     def test_a_failed_write_releases_the_lock(self):
         self.expect_the_lock_to_last_for_the_write(error="disk full")
 
+    def test_a_run_that_has_lost_the_lock_writes_nothing(self):
+        # Make the run notice the loss at once, instead of at its next renewal.
+        notice = r"\g<0>\1with contextlib.suppress(leaselock.Lost): guard.confirm()\n"
+        self.change_recipe(r"( +)rows = .*\n", notice)
+        self.recipe = f"import contextlib\n{self.recipe}"
+        (self.folder / "written").touch()
+        run = self.start_a_run(DAGSTER_WITH_SLOW_WRITES)
+        self.second.run("leaselock", "break", "--force", "--now", "etl/orders")
+        self.finish()
+        self.await_notes(run, "results", 1)
+        expect([self.notes("results"), self.notes("writes")], [["False"], []], "the run's success, and its writes")
+
     def test_control_with_return(self):
         self.change_recipe("yield ", "return ")
         self.expect_a_rival_to_get_in(self.start_a_write())

@@ -453,6 +453,18 @@ class TestLoops(TwoHosts):
         self.first.run("bash", "-c", PRUNE_CUSTOMER)
         expect(list((self.first.folder / "old").rglob("*.lock#")), [], "her records")
 
+    @pytest.mark.parametrize("has_run", [True, False])
+    def test_erasing_a_job_that_has_a_cursor(self, has_run):
+        clock = ShiftedClock(self.folder / "clock")
+        self.export(**clock.environment)
+        self.first.run("leaselock", "forget", "--force", "--cursor", "ana@example.com", "users/ana/1")
+        if has_run:
+            self.schedule()
+        self.first.run("bash", "-c", ERASE_JOBS)
+        clock.skip(timedelta(hours=2))
+        self.first.run("bash", "-c", PRUNE_CUSTOMER)
+        expect(list((self.first.folder / "old").rglob("*.lock#")), [], "her records")
+
     def test_erasing_needs_an_id(self):
         self.pay()
         assert self.exit_code(changed(ERASE_PAYMENTS, "payments ana", "payments ''")) != 0, "an empty ID is accepted"

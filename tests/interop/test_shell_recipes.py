@@ -321,6 +321,23 @@ def test_period_that_is_marked_as_done(site):
     expect([host.exit_code(line), host.exit_code(status)], [0, 0], "the job and its status after the mark")
 
 
+def test_period_that_is_marked_as_done_after_background_work(site):
+    host = HostWithStubs(site)
+    line = shlex.split(f"{SCHEDULED} --kill-grace 1s close -- sh -c 'tail -f /dev/null &'")
+    mark = shlex.split(f"{SCHEDULED} close -- true")
+    expect([host.exit_code(line), host.exit_code(mark)], [122, 123], "the job, and the mark without `forget`")
+    host.run("leaselock", "forget", "--force", "close")
+    expect([host.exit_code(mark), host.exit_code(line)], [0, 0], "the mark and the job after `forget`")
+
+
+def test_job_that_is_renamed_keeps_its_cursor_and_its_period(site):
+    host = HostWithStubs(site)
+    host.run("leaselock", "forget", "--force", "--cursor", "500", "new")
+    host.run(*shlex.split(f"{SCHEDULED} new -- true"))
+    expect(host.exit_code(shlex.split(f"{SCHEDULED} new -- false")), 0, "the job after the mark")
+    assert '"500"' in host.run("leaselock", "show", "new")
+
+
 @pytest.mark.parametrize("has_job_run", [False, True])
 def test_pause_that_has_run_out(site, has_job_run):
     [transcript] = (block.code for block in blocks_of(ROOT / "docs/tasks/cron.md") if "pause.json" in block.code)

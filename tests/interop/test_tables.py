@@ -67,7 +67,7 @@ SCENES = {
         (Scenes.lance_empty_first_input, 2),
     ],
     "Zarr": [(Scenes.zarr_chunks_of_one_shard, 0), (Scenes.zarr_remembered_listing, 0)],
-    "polars": [(Scenes.polars_killed_write, 0)],
+    "polars": [(Scenes.polars_killed_write, 0), (Scenes.polars_lost_lock, 0)],
 }
 #: Recipes that also work with a path instead of a URL.
 IN_A_DIRECTORY = ["Delta", "Lance", "Zarr"]
