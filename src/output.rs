@@ -27,6 +27,9 @@ use crate::lock::readable::inspect_readable;
 use crate::once::{InternalName, Run};
 use crate::store::Store;
 
+/// The log target of warnings about output that couldn't be read or erased. The CLI depends on it.
+const WARNINGS: &str = "leaselock::output";
+
 /// The stored output of one job. Create one with [`Store::output`](crate::Store::output).
 #[derive(Clone)]
 #[must_use = "`keep` and `read` do the work"]
@@ -54,6 +57,8 @@ impl Output {
     /// The timeout for storing or erasing a text, including retries: 10 s. Each change takes three
     /// writes, and Google Cloud Storage allows one write per second.
     pub const TIME_LIMIT: Duration = Duration::from_secs(10);
+    /// How many failures of a batch or folder have their output shown.
+    pub(crate) const SHOWN_FAILURES: usize = 3;
 
     pub(crate) fn new(store: Store, name: String) -> Self {
         Self { store, name }
@@ -134,6 +139,24 @@ impl Output {
         let Some(stored) = self.load().await? else { return Ok(false) };
         self.replace(Payload::from_json_str("{}")?, stored.token).await?;
         Ok(true)
+    }
+
+    /// Like [`read`](Self::read), but only logs an error, because the failure is worth reporting
+    /// without its output.
+    pub(crate) async fn read_or_warn(&self, token: FencingToken) -> Option<String> {
+        self.read(token).await.unwrap_or_else(|error| {
+            let key = &self.name;
+            tracing::warn!(target: WARNINGS, "{key}: the stored output was not read: {error}");
+            None
+        })
+    }
+
+    /// Like [`erase`](Self::erase), but only logs an error, because the job is already forgotten.
+    pub(crate) async fn erase_or_warn(&self) {
+        if let Err(error) = self.erase().await {
+            let key = &self.name;
+            tracing::warn!(target: WARNINGS, "{key}: kept output may remain: {error}");
+        }
     }
 
     fn lock(&self) -> Lock {

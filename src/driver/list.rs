@@ -27,6 +27,7 @@ use tokio::sync::mpsc;
 
 use crate::driver::services::Services;
 use crate::inspect::{ListedName, LockInfo, LockState};
+use crate::storage::key::internal::is_internal_name;
 use crate::storage::{ListedRecord, OnAbsence, OnOutage, RecordStore, key};
 
 /// Maximum number of concurrent ticket reads per record.
@@ -42,6 +43,8 @@ pub(crate) struct Selection {
     pub(crate) prefix: String,
     /// Only include records last written at most this long ago.
     pub(crate) since: Option<Duration>,
+    /// Whether to include the library's own records.
+    pub(crate) has_internal_names: bool,
 }
 
 /// A message from the listing task to the caller's stream.
@@ -340,7 +343,7 @@ fn select(store: &RecordStore, selection: Selection) -> BoxStream<'static, Liste
             (Some(earliest), Some(written)) => written >= earliest,
             _ => true,
         };
-        ready(is_recent)
+        ready(is_recent && (selection.has_internal_names || !is_internal_name(&record.name)))
     });
     records.boxed()
 }

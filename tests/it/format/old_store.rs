@@ -392,7 +392,8 @@ async fn cached_pass_skips_the_store_check() {
 async fn read_all(old: &OldStore) -> usize {
     let (_world, store) = open_with(old).await;
 
-    let records: Vec<_> = store.listing("").records().try_collect().await.expect("lists");
+    let records: Vec<_> =
+        store.listing("").with_internal_names().records().try_collect().await.expect("lists");
 
     let stored = old.objects.iter().filter(|object| object.key.ends_with(".lock"));
     assert_eq!(records.len(), stored.count());

@@ -41,6 +41,7 @@ mod previous_writer;
 mod prune;
 mod queue_rwlock_semaphore;
 mod quorum;
+mod repair;
 mod steady;
 mod tables_page;
 mod take_over;

@@ -1,0 +1,268 @@
+//! [`Repair`], which checks that some names may be forgotten, and changes nothing.
+
+use std::collections::BTreeSet;
+
+use futures::future::{BoxFuture, FutureExt};
+use futures::{StreamExt, TryStreamExt, stream};
+use proto::types::error::{Error, ErrorKind, Result};
+use proto::types::text::{operand, quoted};
+
+use crate::inspect::{Kind, LockInfo, LockState};
+use crate::once::CursorChange;
+use crate::repair::found::{CONCURRENCY, Found};
+use crate::repair::name::Name;
+use crate::repair::plan::{Plan, has_never_run};
+use crate::store::Store;
+
+/// A request to forget some names, created by [`Store::forget`].
+#[derive(Debug)]
+#[must_use = "`plan` reads the records"]
+pub struct Repair {
+    store: Store,
+    names: Vec<String>,
+    cursor: Cursor,
+    max_keys: Option<usize>,
+    includes_locks: bool,
+    is_dry_run: bool,
+}
+
+/// What to do with the first name's cursor.
+#[derive(Debug)]
+enum Cursor {
+    Keep,
+    Set(String),
+    Clear,
+}
+
+impl Repair {
+    pub(crate) fn new(store: Store, names: Vec<String>) -> Self {
+        Self {
+            store,
+            names,
+            cursor: Cursor::Keep,
+            max_keys: None,
+            includes_locks: false,
+            is_dry_run: false,
+        }
+    }
+
+    /// Refuses to forget more than `limit` keys, in case a name is wrong. Defaults to no limit.
+    pub fn max_keys(self, limit: usize) -> Self {
+        Self { max_keys: Some(limit), ..self }
+    }
+
+    /// Sets the cursor that the next run of the *first* name receives.
+    ///
+    /// That name must be a scheduled job, and no other job in the repair may have a cursor. If the
+    /// job has never run, it must be the only name.
+    ///
+    /// `text` must not be blank or a word for a missing value, such as `null`. If it has no line
+    /// ending, it gets that of the cursor that it replaces.
+    pub fn cursor(self, text: impl Into<String>) -> Self {
+        Self { cursor: Cursor::Set(text.into()), ..self }
+    }
+
+    /// Like [`cursor`](Self::cursor), but leaves the job without a cursor.
+    pub fn clear_cursor(self) -> Self {
+        Self { cursor: Cursor::Clear, ..self }
+    }
+
+    /// Sets whether to erase the kept output of plain locks too, for the CLI's `--force`. A failed
+    /// lock then takes precedence over a batch with the same name.
+    #[doc(hidden)]
+    pub fn including_locks(self, includes_locks: bool) -> Self {
+        Self { includes_locks, ..self }
+    }
+
+    /// Sets whether a command in a hint has `--dry-run`.
+    #[doc(hidden)]
+    pub fn for_dry_run(self, is_dry_run: bool) -> Self {
+        Self { is_dry_run, ..self }
+    }
+
+    /// Reads the records, and checks that they may be forgotten. Nothing is changed yet.
+    ///
+    /// Logs a warning if the job whose cursor is to change has never run, as its name may be wrong.
+    ///
+    /// # Errors
+    /// - [`NotHeld`](ErrorKind::NotHeld): a name has no records, or the cursor's job has never run
+    ///   and isn't the only name.
+    /// - [`Busy`](ErrorKind::Busy): some of the work is running.
+    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): a record is corrupt.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): there are no names or too many keys, a batch
+    ///   or folder has a success with a fingerprint, or another rule of [`cursor`](Self::cursor) is
+    ///   broken.
+    /// - [`InvalidName`](ErrorKind::InvalidName), or a storage error.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn plan(self) -> Result<Plan> {
+        self.boxed_plan().await
+    }
+
+    /// Works out what each name refers to. This is the first half of [`plan`](Self::plan).
+    #[doc(hidden)]
+    pub fn resolve(&self) -> BoxFuture<'_, Result<Vec<Name>>> {
+        let resolve = |name| Name::resolve(&self.store, name, self.includes_locks).boxed();
+        let names: Vec<_> = self.names.iter().map(String::as_str).map(resolve).collect();
+        stream::iter(names).buffered(CONCURRENCY).try_collect().boxed()
+    }
+
+    /// The second half of [`plan`](Self::plan), which logs no warning.
+    #[doc(hidden)]
+    pub fn plan_resolved(self, names: Vec<Name>) -> BoxFuture<'static, Result<Plan>> {
+        self.check(names).boxed()
+    }
+
+    fn boxed_plan(self) -> BoxFuture<'static, Result<Plan>> {
+        Box::pin(async move {
+            let names = self.resolve().await?;
+            let plan = self.plan_resolved(names).await?;
+            if let Some(next) = plan.cursors().find(|next| next.has_never_run) {
+                let job = next.job;
+                tracing::warn!(target: "leaselock::schedule", "{job} has never run: check its name");
+            }
+            Ok(plan)
+        })
+    }
+
+    async fn check(self, names: Vec<Name>) -> Result<Plan> {
+        let Some(first) = names.first() else {
+            let hint = "name a key, a batch or a folder";
+            return Err(unchanged(ErrorKind::InvalidOptions, "there are no names", hint));
+        };
+        let mut found = Found::read(&self.store, &names, &BTreeSet::new()).await?;
+        for info in found.records.values() {
+            check_record(&self.store, &names, info)?;
+        }
+
+        let cursor = self.check_cursor(first, &mut found)?;
+        if !found.unmatched.is_empty() {
+            return Err(self.no_records(&found.unmatched).await);
+        }
+
+        let plan = Plan::new(self.store, names, found, cursor, self.includes_locks);
+        let count = plan.keys().count();
+        if let Some(limit) = self.max_keys
+            && count > limit
+        {
+            let keys = if count == 1 { "key" } else { "keys" };
+            let problem = format!("found {count} {keys}, but the limit is {limit}");
+            let hint = "check the names; a dry run with a higher limit lists the keys";
+            return Err(unchanged(ErrorKind::InvalidOptions, &problem, hint));
+        }
+        Ok(plan)
+    }
+
+    /// Returns the job whose cursor changes, and the change. Adds that job to `found` if it has no
+    /// record yet.
+    fn check_cursor(
+        &self,
+        first: &Name,
+        found: &mut Found,
+    ) -> Result<Option<(String, CursorChange)>> {
+        let text = match &self.cursor {
+            Cursor::Keep => return Ok(None),
+            Cursor::Set(text) => Some(text),
+            Cursor::Clear => None,
+        };
+        let not_a_job = || {
+            let problem = format!("{} is not a scheduled job", self.names[0]);
+            unchanged(ErrorKind::InvalidOptions, &problem, "put the cursor's job first")
+        };
+
+        let Name::Key(resolved) = first else { return Err(not_a_job()) };
+        found.unmatched.retain(|position| *position != 0);
+        found.records.entry(resolved.name.clone()).or_insert_with(|| LockInfo::clone(resolved));
+        let job = &found.records[&resolved.name];
+        if !may_be_job(job) {
+            return Err(not_a_job());
+        }
+        let change = match text {
+            Some(text) => CursorChange::set(text, job.next_cursor())?,
+            None => CursorChange::CLEAR,
+        };
+
+        // If the name is a typo, the other names would be rebuilt without the reloaded rows.
+        if has_never_run(job) && self.names.len() > 1 {
+            let problem = format!("{} has never run", job.name);
+            let hint = "check the name; to set a first cursor, name only that job";
+            return Err(unchanged(ErrorKind::NotHeld, &problem, hint));
+        }
+        // The user would expect a second load to go back as far, but it would lose only one period.
+        let mut others = found.records.values().filter(|other| other.name != job.name);
+        if let Some(other) = others.find(|other| other.next_cursor().is_some()) {
+            let problem = format!("{} has a cursor too", other.name);
+            let hint = "only the first name's cursor is set, so give each job a repair of its own";
+            return Err(unchanged(ErrorKind::InvalidOptions, &problem, hint));
+        }
+        Ok(Some((job.name.clone(), change)))
+    }
+
+    /// Returns the error for the names at the positions `unmatched`. They may be typos, folders
+    /// without their slash, or just the steps that a failed night never reached.
+    async fn no_records(&self, unmatched: &[usize]) -> Error {
+        let mut missing = Vec::new();
+        let mut others = Vec::new();
+        for (position, name) in self.names.iter().enumerate() {
+            if !unmatched.contains(&position) {
+                others.push(name.clone());
+                continue;
+            }
+            missing.push(quoted(name));
+            let folder = format!("{name}/");
+            if let Some(Ok(_)) = self.store.listing(&folder).names().next().await {
+                others.push(folder);
+            }
+        }
+        let problem = format!("there are no records for {}", missing.join(" "));
+        if others.is_empty() {
+            let hint = "`leaselock ls --once` lists the keys; a folder's name ends in /";
+            return unchanged(ErrorKind::NotHeld, &problem, hint);
+        }
+
+        // We can't echo the store's options, which may contain secrets. The pasted command may thus
+        // reach another store, so it must ask before it changes anything.
+        let dry_run = if self.is_dry_run { "--dry-run " } else { "" };
+        let dashes = if others.iter().any(|name| name.starts_with('-')) { "-- " } else { "" };
+        let others: Vec<_> = others.iter().map(|name| quoted(name)).collect();
+        let hint = format!(
+            "a folder's name ends in /; to forget what has records, run `leaselock forget \
+             {dry_run}{dashes}{}` with your other options",
+            others.join(" ")
+        );
+        unchanged(ErrorKind::NotHeld, &problem, &hint)
+    }
+}
+
+/// Whether the record may be a scheduled job's. A job that is new or forgotten has no period.
+fn may_be_job(info: &LockInfo) -> bool {
+    info.kind.is_none_or(|kind| kind.accepts(Kind::Once))
+        && (info.period.is_some() || info.cursor.is_some() || info.token_to_forget().is_none())
+}
+
+/// Fails if this record makes it unsafe to forget anything.
+fn check_record(store: &Store, names: &[Name], info: &LockInfo) -> Result<()> {
+    let has_fingerprint = info.done.as_ref().is_some_and(|done| done.fingerprint.is_some());
+    // A job that is run by hand has a plain holder. So has a paused one, but that doesn't renew.
+    let is_in_use = info.kind == Some(Kind::Once)
+        && info.holders.iter().any(|holder| holder.is_run || holder.renewing);
+
+    let key = operand(&info.name);
+    let (kind, problem, hint) = if info.state == LockState::Unreadable {
+        (ErrorKind::UnreadableRecord, "is unreadable", format!("`leaselock show {key}` says why"))
+    } else if has_fingerprint && names.iter().any(|name| name.contains(&info.name)) {
+        let hint = "such work may be a payment, so name each key instead of its folder";
+        (ErrorKind::InvalidOptions, "has succeeded with a fingerprint", hint.to_owned())
+    } else if is_in_use && !info.seems_expired(store.clock().now().wall.into()) {
+        let hint = format!("try again once it has ended, or stop it with `leaselock break {key}`");
+        (ErrorKind::Busy, "is running", hint)
+    } else {
+        return Ok(());
+    };
+    Err(unchanged(kind, &format!("{} {problem}", info.name), &hint))
+}
+
+fn unchanged(kind: ErrorKind, problem: &str, hint: &str) -> Error {
+    Error::new(kind, format!("nothing was changed: {problem}")).with_hint(hint)
+}

@@ -1,0 +1,206 @@
+//! Tests repairs of a run that looks dead, but is only paused (hazards H55 and H88).
+
+use leaselock::inspect::{EndReason, LockState};
+use leaselock::once::{Forget, Once, Start};
+use leaselock::{Break, ErrorKind, Store};
+use leaselock_test_support::bucket::Line;
+
+use super::{
+    MINUTE, Paused, carry_out, daily, fail, inspect, process, refusal, start, state, store,
+    succeed, world,
+};
+
+const KEY: &str = "pay/42";
+
+fn key(store: &Store) -> Once {
+    store.once(KEY)
+}
+
+fn payment(store: &Store) -> Once {
+    key(store).fingerprint("12.99")
+}
+
+async fn assert_done(key: &Once) {
+    assert!(matches!(key.start().await.expect("reads"), Start::Done(_)), "it would run again");
+}
+
+#[tokio::test(start_paused = true)]
+async fn expired_run_is_ended_and_cannot_publish_its_old_data() {
+    for name in [KEY, "pay/"] {
+        let world = world();
+        let paused = Paused::start(&world, key).await;
+        let store = store(&world).await;
+
+        let plan = store.forget([name]).plan().await.expect("plans");
+        assert_eq!(plan.keys().count(), 1);
+        plan.forget(None, None).await.expect("forgets");
+
+        assert_eq!(paused.resume().await.expect_err("is rejected").kind(), ErrorKind::Lost);
+        let rerun = start(&key(&store)).await;
+        assert_eq!(rerun.attempt(), 1);
+        assert_eq!(rerun.guard().previous().expect("has one").ended, EndReason::Broken);
+        rerun.finish(&()).await.expect("records");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_run_that_was_taken_over_cannot_publish_after_a_repair() {
+    let world = world();
+    let paused = Paused::start(&world, key).await;
+    let store = store(&world).await;
+    fail(&store, &key(&store), "").await;
+
+    carry_out(store.forget([KEY])).await.expect("forgets");
+
+    assert_eq!(paused.resume().await.expect_err("is rejected").kind(), ErrorKind::Lost);
+    assert_eq!(state(&store, KEY).await, LockState::Free);
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_job_cannot_succeed_in_the_period_that_a_repair_has_restarted() {
+    let world = world();
+    let paused = Paused::start(&world, |store| daily(store, "job")).await;
+    let store = store(&world).await;
+
+    carry_out(store.forget(["job"])).await.expect("forgets");
+    fail(&store, &daily(&store, "job"), "").await;
+
+    assert_eq!(paused.resume().await.expect_err("is rejected").kind(), ErrorKind::Lost);
+    assert_eq!(state(&store, "job").await, LockState::Failed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_success_of_a_run_that_began_after_the_repair_is_recorded() {
+    let world = world();
+    let store = store(&world).await;
+    fail(&store, &key(&store), "").await;
+    carry_out(store.forget([KEY])).await.expect("forgets");
+    let paused = Paused::start(&world, key).await;
+    fail(&store, &key(&store), "").await;
+
+    paused.resume().await.expect("records");
+
+    assert_done(&key(&store)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn forgetting_only_the_failed_attempts_lets_a_paused_payment_be_recorded() {
+    let world = world();
+    let paused = Paused::start(&world, key).await;
+    let store = store(&world).await;
+    fail(&store, &key(&store), "").await;
+
+    key(&store).forget(Forget::force()).await.expect("forgets");
+
+    paused.resume().await.expect("records");
+    assert_done(&key(&store)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_payment_with_a_fingerprint_is_recorded_despite_a_repair() {
+    for (name, has_failed_since) in [("pay/", false), ("pay/", true), (KEY, false), (KEY, true)] {
+        let world = world();
+        let paused = Paused::start(&world, payment).await;
+        let store = store(&world).await;
+        if has_failed_since {
+            fail(&store, &payment(&store), "").await;
+        }
+
+        carry_out(store.forget([name])).await.expect("forgets");
+
+        assert!(world.record(KEY).history.last().expect("has one").is_redo);
+        paused.resume().await.expect("records");
+        assert_done(&payment(&store)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn success_with_a_fingerprint_is_forgotten_only_by_its_own_name() {
+    let world = world();
+    let store = store(&world).await;
+    succeed(&payment(&store)).await;
+
+    assert_eq!(refusal(store.forget(["pay/"])).await, ErrorKind::InvalidOptions);
+
+    carry_out(store.forget([KEY])).await.expect("forgets");
+    assert_eq!(state(&store, KEY).await, LockState::Free);
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_renews_during_the_prompt_is_left_alone() {
+    let world = world();
+    let connection = world.bucket.connect();
+    let runner = world.builder_on(&connection).late_renewals(true).open().await.expect("opens");
+    let paused = Paused::cut_off(&world, start(&key(&runner)).await, connection).await;
+    let store = store(&world).await;
+    let plan = store.forget([KEY]).plan().await.expect("plans");
+    paused.connection.set_line(Line::Up);
+    world.clock.pass(MINUTE).await;
+    assert!(paused.run.guard().is_held());
+
+    let error = plan.forget(None, None).await.expect_err("has a conflict");
+
+    assert_eq!(error.kind(), ErrorKind::Busy);
+    assert!(!inspect(&store, KEY).await.run().expect("is running").broken);
+    paused.resume().await.expect("records");
+    assert_done(&key(&store)).await;
+}
+
+/// The success has the token that the plan expects, because it's that of the expired run.
+#[tokio::test(start_paused = true)]
+async fn success_during_the_prompt_is_kept() {
+    let world = world();
+    let paused = Paused::start(&world, key).await;
+    let store = store(&world).await;
+    let plan = store.forget([KEY]).plan().await.expect("plans");
+    paused.resume().await.expect("records");
+
+    assert_eq!(plan.forget(None, None).await.expect_err("has a conflict").kind(), ErrorKind::Busy);
+
+    assert_done(&key(&store)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn success_just_after_the_break_is_kept() {
+    let world = world();
+    let paused = Paused::start(&world, key).await;
+    let (store, connection) = process(&world).await;
+    let plan = store.forget([KEY]).plan().await.expect("plans");
+    connection.hold_put_answers();
+
+    let resume = async {
+        connection.wait_for_held(1).await;
+        assert_eq!(world.record(KEY).history.last().expect("has one").ended, EndReason::Broken);
+        paused.resume().await.expect("records");
+        connection.release_puts();
+    };
+    let (repaired, ()) = tokio::join!(plan.forget(None, None), resume);
+
+    assert_eq!(repaired.expect_err("has a conflict").kind(), ErrorKind::Busy);
+    assert_done(&key(&store)).await;
+}
+
+/// With nothing to forget, the plan has no token to expect.
+#[tokio::test(start_paused = true)]
+async fn setting_a_cursor_keeps_a_success_that_its_plan_has_not_seen() {
+    let world = world();
+    let store = store(&world).await;
+    let plan = store.forget(["job"]).cursor("100").plan().await.expect("plans");
+    succeed(&daily(&store, "job")).await;
+
+    assert_eq!(plan.forget(None, None).await.expect_err("has a conflict").kind(), ErrorKind::Busy);
+
+    assert_done(&daily(&store, "job")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_that_was_killed_after_its_break_is_finished_by_a_repeat() {
+    let world = world();
+    let paused = Paused::start(&world, key).await;
+    let store = store(&world).await;
+    key(&store).break_lease(Break::force()).await.expect("breaks");
+
+    carry_out(store.forget([KEY])).await.expect("forgets");
+
+    assert_eq!(paused.resume().await.expect_err("is rejected").kind(), ErrorKind::Lost);
+}
