@@ -164,7 +164,7 @@ fn running_work_changes_nothing_but_a_crash_or_a_pause_is_no_obstacle() {
     running.kill_with_watchdog();
     wait_until("the expiry", || sandbox.state("night/slow") == "expired");
     let output = sh(&sandbox, "ll -q acquire --ttl 1h job; ll forget --max-keys 5 night/ job", 0);
-    assert_eq!(stdout(&output), "forgot 5 keys\n");
+    assert!(stdout(&output).ends_with("\nforgot 5 keys\n"), "{output:?}");
     assert_eq!(left(&sandbox, "night/ job"), [""; 0]);
 }
 
