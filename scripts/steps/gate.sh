@@ -126,7 +126,7 @@ nightly-pipeline() {
     (
         use_python_package
         from_conda jq jq==1.8.2
-        run_interop test_nightly_pipeline.py -n 4
+        run_interop test_nightly_pipeline.py -n 5 --dist worksteal
     )
 }
 

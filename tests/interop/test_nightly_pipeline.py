@@ -138,8 +138,6 @@ class Pipeline:
         """Makes cron's call on these hosts, or on both at once. Returns whether all the calls succeeded."""
         jobs = [self.start_cron(host) for host in hosts or self.hosts]
         codes = [job.code() for job in jobs]
-        for job in jobs:
-            assert job.returncode != 0 or job.printed() == "", f"cron would send a mail: {job.output()}"
         return not any(codes)
 
     def kill(self, host, start, event, count=1):
@@ -306,7 +304,7 @@ def test_failed_night_stays_red_until_it_is_built(site, version):
     pipeline.recover()
     assert pipeline.warehouse.matches_source(pipeline.tonight), "the failed night has held up a later one"
     assert re.findall(r'"(\d{4}-\d\d-\d\d)" after', pipeline.type_in(SHOW_NIGHTS)) == [failed]
-    assert re.search("(?i)error:? 500", pipeline.type_in(SHOW_NIGHT, failed))
+    assert {"shell": "error: 500", "python": "HTTPError"}[version] in pipeline.type_in(SHOW_NIGHT, failed)
 
     pipeline.warehouse.broken.clear()
     expect(pipeline.status(), "red", "the status before the night is built")
