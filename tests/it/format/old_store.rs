@@ -9,6 +9,7 @@
 //! process's lease or ticket has expired by then.
 
 mod b2df7ab7;
+mod ede1e8c7;
 
 use std::assert_matches;
 use std::cell::RefCell;

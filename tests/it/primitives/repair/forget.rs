@@ -201,7 +201,8 @@ async fn kept_output_of_a_plain_lock_is_erased_only_on_request() {
     let store = store(&world).await;
     let guard = store.lock("lock").acquire().await.expect("acquires");
     store.output("lock").keep(guard.token(), "secret").await.expect("keeps");
-    guard.fail("exit 1").await.expect("releases");
+    guard.mark_failed("exit 1");
+    guard.release().await.expect("releases");
 
     for (includes_locks, left) in [(false, Some("secret")), (true, None)] {
         carry_out(store.forget(["lock"]).including_locks(includes_locks)).await.expect("forgets");

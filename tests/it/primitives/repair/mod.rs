@@ -71,8 +71,8 @@ async fn run_batch(store: &Store, prefix: &str, items: &[&str], failing: &[&str]
         store.output(guard.name()).keep(guard.token(), output_of(item)).await?;
         Err(io::Error::other("exit 1"))
     };
-    let report = store.each(prefix).run(items, work).await.expect("runs");
-    assert_eq!(report.done, items.len() - failing.len());
+    let error = store.each(prefix).run(items, work).await.err();
+    assert_eq!(error.map(|it| it.kind()), (!failing.is_empty()).then_some(ErrorKind::GaveUp));
 }
 
 /// Returns ten lines, of which the last says nothing.
