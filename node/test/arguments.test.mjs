@@ -101,6 +101,7 @@ test('every switch refuses a string, because "false" would count as true', async
     [(options) => store.each("a", options), ofAttempts],
     [(options) => store.each("a").run(["b"], assert.fail, options), ["wait"]],
     [(options) => store.once("a").forget(options), ["force"]],
+    [(options) => store.forget(["a"], { maxKeys: 1, ...options }), ["clearCursor", "dryRun"]],
     [(options) => store.objects(options), ["allowPadding"]],
   ];
 

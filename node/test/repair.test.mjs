@@ -98,13 +98,14 @@ test("both kinds of forget erase kept output", async (t) => {
     (store) => store.once("sales/created_at").forget({ force: true }),
   ]) {
     const { store } = fakeStore(t);
-    const output = store.lock("sales/created_at/=output");
+    const isStored = async () =>
+      JSON.stringify(await store.lock("sales/created_at/=output").inspect()).includes("disk");
     await runFailingBatch(store, "sales");
-    assert.notEqual((await output.inspect()).payload, null);
+    assert.equal(await isStored(), true);
 
     await erase(store);
 
-    assert.equal((await output.inspect()).payload, null);
+    assert.equal(await isStored(), false);
   }
 });
 

@@ -103,7 +103,8 @@ def open(  # noqa: A001 (leaselock.open)
       token only if it starts with "ya29.", so pass any other as
       `google_bearer_token`. An option that only tunes the other library, such
       as a cache, is ignored. One that may choose the server or the identity but
-      that leaselock can't follow, such as s3fs's `session`, raises `InvalidUrl`.
+      that leaselock can't follow, such as s3fs's `session`, raises
+      `InvalidUrl`.
     - `options`: the same settings as keyword arguments, such as
       `region="eu-central-1"`, `profile="prod"` or `allow_http=True`.
     - `credential_provider`: a function that returns fresh credentials, such as

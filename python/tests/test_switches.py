@@ -31,6 +31,11 @@ SWITCHES = {
     "Store.objects": (lambda store, **switch: store.objects(**switch), ["allow_padding"]),
     "Store.prune": (lambda store, **switch: store.prune("x/", **switch), ["dry_run"]),
     "Store.prune_async": (lambda store, **switch: store.prune_async("x/", **switch), ["dry_run"]),
+    "Store.forget": (lambda store, **switch: store.forget("x", max_keys=1, **switch), ["clear_cursor", "dry_run"]),
+    "Store.forget_async": (
+        lambda store, **switch: store.forget_async("x", max_keys=1, **switch),
+        ["clear_cursor", "dry_run"],
+    ),
     "Lock.acquire": (lambda store, **switch: store.lock("x").acquire(**switch), ["blocking"]),
     "Lock.acquire_async": (lambda store, **switch: store.lock("x").acquire_async(**switch), ["blocking"]),
     "Lock.break_lease": (lambda store, **switch: store.lock("x").break_lease(expect=1, **switch), ["force", "now"]),
