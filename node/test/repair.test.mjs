@@ -75,7 +75,7 @@ test("a refused repair changes nothing", async (t) => {
 });
 
 for (const isRepaired of [true, false]) {
-  test(`the late success of a paused run ${isRepaired ? "is rejected after" : "counts without"} a repair`, async (t) => {
+  test(`a paused run's late success ${isRepaired ? "is rejected after" : "counts without"} a repair`, async (t) => {
     const fake = fakeStore(t);
     const night = fake.store.once("sales/a", { ttlMs: 30_000 });
 
