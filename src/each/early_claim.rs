@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 
-use crate::each::call::{Call, Outcome, Pending};
+use crate::each::call::{Call, Pending, TaskResult};
 use crate::each::items::Index;
 use crate::each::scheduler::Task;
 use crate::once::Run;
@@ -22,7 +22,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(1);
 /// The wait is also at most `max_hold` divided by this, because it counts towards that limit.
 const MAX_HOLD_DIVISOR: u32 = 10;
 
-type Reply = oneshot::Sender<Outcome>;
+type Reply = oneshot::Sender<TaskResult>;
 
 /// A slot's right to the claim that goes out with its success. If this is dropped before the
 /// success, the next item is only read.
@@ -37,7 +37,8 @@ impl EarlyClaim {
         let call = Arc::clone(call);
         run.with_success(move || {
             let is_wanted = asked.try_recv().is_ok();
-            let Some(turn) = call.scheduler().on_work_succeeded(index, is_wanted) else { return };
+            let turn = call.schedule(|it, now| it.on_work_succeeded(index, is_wanted, now.boot));
+            let Some(turn) = turn else { return };
             let pending = Pending::new(&call, Task::Try(turn));
             call.settings.store.spawn(offer(Arc::clone(&call), pending, asked));
         });
@@ -46,7 +47,7 @@ impl EarlyClaim {
 
     /// Returns the outcome of the try, or `None` if there was none or its claim has been released.
     /// The success must have been stored.
-    pub(super) async fn take(self) -> Option<Outcome> {
+    pub(super) async fn take(self) -> Option<TaskResult> {
         let (reply_to, reply) = oneshot::channel();
         self.ask.send(reply_to).ok()?;
         reply.await.ok()

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use proto::types::error::{Error, ErrorKind, Result};
 use sha2::{Digest as _, Sha256};
 
+use crate::each::report::Failure;
 use crate::storage::key::escape::escape;
 
 /// An item's position in the caller's order. The other modules identify items by this index. It's a
@@ -16,7 +17,7 @@ pub(super) type Index = u32;
 /// items is below 10⁻¹⁷.
 type Digest = [u8; 12];
 
-/// A prepared list of items for [`Each::start_in`](super::Each::start_in). Cheap to clone.
+/// A prepared list of items for [`Each::start_many`](super::Each::start_many). Cheap to clone.
 ///
 /// The list is immutable, so processes forked after its creation share its memory.
 #[derive(Clone)]
@@ -156,6 +157,17 @@ impl Items {
 
     pub(super) fn key(&self, prefix: &str, index: Index) -> String {
         format!("{prefix}/{}", escape(self.text(index)).expect("no item is empty"))
+    }
+
+    pub(super) fn failure(
+        &self,
+        prefix: &str,
+        index: Index,
+        attempts: u32,
+        reason: String,
+    ) -> Failure {
+        let (item, key) = (self.text(index).to_owned(), self.key(prefix, index));
+        Failure { item, key, attempts, reason, is_permanent: false, last_line: None }
     }
 
     fn digest(&self, index: Index) -> Digest {

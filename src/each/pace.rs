@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use proto::types::time::BootTime;
 
-use crate::each::settings::Settings;
 use crate::lease::options::LockOptions;
 
 /// The most items that a call polls twice per TTL.
@@ -26,7 +25,9 @@ const PAUSE_DIVISOR: u32 = 4;
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
 
 pub(super) struct Pace {
-    settings: Settings,
+    ttl: Duration,
+    /// The shortest and the longest pause.
+    bounds: (Duration, Duration),
     /// How many polls may start before the next pause.
     polls_left: usize,
     waiting_since: Option<BootTime>,
@@ -35,9 +36,10 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    pub(super) fn new(settings: &Settings) -> Self {
+    pub(super) fn new(options: &LockOptions) -> Self {
         Self {
-            settings: settings.clone(),
+            ttl: options.ttl.unwrap_or(LockOptions::DEFAULT_TTL),
+            bounds: options.polling.unwrap_or_default().bounds(),
             polls_left: 1,
             waiting_since: None,
             paused_until: None,
@@ -46,14 +48,14 @@ impl Pace {
     }
 
     /// Returns what is left of the current pause, or `None` if it's over.
-    pub(super) fn pause_left(&self) -> Option<Duration> {
-        let left = self.paused_until?.since(self.settings.now());
+    pub(super) fn pause_left(&self, now: BootTime) -> Option<Duration> {
+        let left = self.paused_until?.since(now);
         (!left.is_zero()).then_some(left)
     }
 
     /// Returns how long the call has had nothing to start.
-    pub(super) fn waited(&self) -> Duration {
-        self.waiting_since.map_or(Duration::ZERO, |since| self.settings.now().since(since))
+    pub(super) fn waited(&self, now: BootTime) -> Duration {
+        self.waiting_since.map_or(Duration::ZERO, |since| now.since(since))
     }
 
     /// Takes one poll from the current burst. Returns `false` if the burst is over.
@@ -76,21 +78,21 @@ impl Pace {
     }
 
     /// Pauses before the next burst of polls over `open` items. Returns the size of that burst.
-    pub(super) fn pause_polls(&mut self, open: usize) -> usize {
+    pub(super) fn pause_polls(&mut self, open: usize, now: BootTime) -> usize {
         let open = open.clamp(1, MOST_PER_PASS) as u32;
-        let per_item = self.settings.options.ttl.unwrap_or(LockOptions::DEFAULT_TTL) / 2 / open;
-        let backoff = self.backoff(SHORTEST_PAUSE);
+        let per_item = self.ttl / 2 / open;
+        let backoff = self.backoff(SHORTEST_PAUSE, now);
         let polls = (backoff.div_duration_f64(per_item) as u32).clamp(1, open);
 
-        let (shortest, _) = self.bounds();
-        self.pause_for(backoff.min(per_item * polls).max(shortest));
+        let (shortest, _) = self.bounds;
+        self.pause_for(backoff.min(per_item * polls).max(shortest), now);
         self.polls_left = polls as usize;
         self.polls_left
     }
 
     /// Pauses for `at_least`, or longer if the call has already waited for a while.
-    pub(super) fn pause(&mut self, at_least: Duration) {
-        self.pause_for(self.backoff(at_least.max(SHORTEST_PAUSE)));
+    pub(super) fn pause(&mut self, at_least: Duration, now: BootTime) {
+        self.pause_for(self.backoff(at_least.max(SHORTEST_PAUSE), now), now);
     }
 
     /// Called when the call has found something to do, so that its next wait starts afresh.
@@ -104,9 +106,8 @@ impl Pace {
 
     /// Called after a transient error. Pauses and returns `true`, unless the outage has lasted too
     /// long to try again.
-    pub(super) fn sit_out(&mut self) -> bool {
-        let now = self.settings.now();
-        self.pause(SHORTEST_PAUSE);
+    pub(super) fn sit_out(&mut self, now: BootTime) -> bool {
+        self.pause(SHORTEST_PAUSE, now);
         now.since(*self.failing_since.get_or_insert(now)) < MAX_OUTAGE
     }
 
@@ -115,17 +116,12 @@ impl Pace {
         self.failing_since = None;
     }
 
-    fn backoff(&self, at_least: Duration) -> Duration {
-        let (shortest, longest) = self.bounds();
-        (self.waited() / PAUSE_DIVISOR).max(at_least).max(shortest).min(longest)
+    fn backoff(&self, at_least: Duration, now: BootTime) -> Duration {
+        let (shortest, longest) = self.bounds;
+        (self.waited(now) / PAUSE_DIVISOR).max(at_least).max(shortest).min(longest)
     }
 
-    fn bounds(&self) -> (Duration, Duration) {
-        self.settings.options.polling.unwrap_or_default().bounds()
-    }
-
-    fn pause_for(&mut self, time: Duration) {
-        let now = self.settings.now();
+    fn pause_for(&mut self, time: Duration, now: BootTime) {
         self.waiting_since.get_or_insert(now);
         self.paused_until = Some(now.plus(time));
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::types::time::BootTime;
+use proto::types::time::{BootTime, WallTime};
 
 use crate::each::report::Progress;
 use crate::inspect::LockInfo;
@@ -19,11 +19,7 @@ pub(super) struct Settings {
     pub(super) store: Store,
     pub(super) prefix: String,
     pub(super) options: LockOptions,
-    pub(super) waits: bool,
-    pub(super) max_attempts: Option<u32>,
-    /// See [`AttemptLimits::permanent_for`].
-    pub(super) permanent_for: Duration,
-    pub(super) max_failures: Option<u32>,
+    pub(super) policy: Policy,
     pub(super) retry_after: Option<Duration>,
     pub(super) retention: Option<Duration>,
     pub(super) record_timeout: Option<Duration>,
@@ -36,10 +32,7 @@ impl Settings {
             store,
             prefix,
             options: LockOptions::default(),
-            waits: true,
-            max_attempts: None,
-            permanent_for: Duration::ZERO,
-            max_failures: None,
+            policy: Policy { waits: true, ..Policy::default() },
             retry_after: None,
             retention: None,
             record_timeout: None,
@@ -61,14 +54,32 @@ impl Settings {
         once
     }
 
-    /// Whether the item whose record is `info` has no attempts left.
-    pub(super) fn is_used_up(&self, info: &LockInfo) -> bool {
-        let Self { max_attempts, permanent_for, .. } = *self;
-        let limits = AttemptLimits { max_attempts, permanent_for, ..AttemptLimits::default() };
-        limits.is_used_up(info.attempts, info.last_failure(), self.store.clock().now().wall)
-    }
-
     pub(super) fn now(&self) -> BootTime {
         self.store.clock().now().boot
+    }
+}
+
+/// The settings that decide when a call waits or gives up.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Policy {
+    /// Whether the call waits for items that other calls hold.
+    pub(super) waits: bool,
+    pub(super) max_attempts: Option<u32>,
+    /// See [`AttemptLimits::permanent_for`].
+    pub(super) permanent_for: Duration,
+    pub(super) max_failures: Option<u32>,
+}
+
+impl Policy {
+    /// Whether the item whose record is `info` has no attempts left.
+    pub(super) fn is_used_up(self, info: &LockInfo, now: WallTime) -> bool {
+        let Self { max_attempts, permanent_for, .. } = self;
+        let limits = AttemptLimits { max_attempts, permanent_for, ..AttemptLimits::default() };
+        limits.is_used_up(info.attempts, info.last_failure(), now)
+    }
+
+    /// Whether a permanent failure gives its item up.
+    pub(super) fn heeds_permanent_failures(self) -> bool {
+        self.max_attempts.is_none() && !self.permanent_for.is_zero()
     }
 }

@@ -13,10 +13,10 @@ use std::num::NonZeroU64;
 
 use proto::types::time::WallTime;
 
-use crate::each::items::{Index, Items};
+use crate::each::items::Index;
 use crate::each::segments::Segment;
-use crate::each::settings::Settings;
 use crate::each::summary::{Summary, done_until};
+use crate::once::Seen;
 
 #[derive(Default)]
 pub(super) struct Successes {
@@ -31,17 +31,19 @@ struct Success {
 }
 
 impl Successes {
-    /// Called when the store has just shown or acknowledged the success of the item at `index`.
-    /// Sends no request.
-    pub(super) fn on_done(&mut self, settings: &Settings, items: &Items, index: Index) {
-        // The record may have changed again, so take the state and the ETag from one snapshot.
-        let Some(seen) = settings.once(&items.key(&settings.prefix, index)).last_seen() else {
-            return;
-        };
-        if let Some((info, etag)) = seen.if_idle()
-            && let Some(done_until) = done_until(&info, settings.store.clock().now().wall)
+    /// Called when the store has just shown or acknowledged the success of the item at `index`, which
+    /// is one of `total`. The record may have changed again, so only `seen` says whether it's done.
+    pub(super) fn on_done(
+        &mut self,
+        index: Index,
+        total: usize,
+        seen: Option<&Seen>,
+        now: WallTime,
+    ) {
+        if let Some((info, etag)) = seen.and_then(Seen::if_idle)
+            && let Some(done_until) = done_until(&info, now)
         {
-            self.by_item.resize(items.len(), None);
+            self.by_item.resize(total, None);
             self.by_item[index as usize] = Some(Success { etag: hash(etag), done_until });
         }
     }

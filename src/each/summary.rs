@@ -2,12 +2,10 @@
 //! read or wrote them.
 //!
 //! Summaries are stored in the batch's notes as a single base64 string. Each takes 24 bytes: three
-//! fields, big-endian. Then two bytes count the [strict](Summary::is_strict) summaries, which come
-//! first. A SHA-256 checksum of all those bytes follows. Without the checksum, one flipped bit could
-//! mark an item as done even though it has never run.
-//!
-//! Older clients ignore the count, and drop it when they add summaries. So they can use ours, and
-//! none of theirs passes for strict.
+//! fields, big-endian. Then two bytes count the valid summaries, which come first. Any others may
+//! call an item done although its record has a holder, so we ignore them. A SHA-256 checksum of all
+//! those bytes follows. Without the checksum, one flipped bit could mark an item as done even though
+//! it has never run.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -32,16 +30,13 @@ pub(super) struct Summary {
     not_done: u64,
     /// The earliest time at which a done item's retention ends.
     expires_at: WallTime,
-    /// Whether the records of the done items are known to have no holder and no waiter. Older
-    /// clients didn't check that.
-    pub(super) is_strict: bool,
 }
 
 impl Summary {
     /// Starts a segment's summary. The caller must call [`on_read`](Self::on_read) for every record
     /// before the summary is valid.
     pub(super) fn new(digest: u64) -> Self {
-        Self { digest, not_done: 0, expires_at: NEVER, is_strict: true }
+        Self { digest, not_done: 0, expires_at: NEVER }
     }
 
     /// Adds the record at `position` in the segment. `done_until` is `None` if its item isn't done,
@@ -84,15 +79,14 @@ pub(super) fn done_until(info: &LockInfo, now: WallTime) -> Option<WallTime> {
 
 /// Encodes summaries for the batch's notes. Keeps only the first [`MAX_SUMMARIES`].
 pub(super) fn encode(summaries: &[Summary]) -> String {
-    let (strict, others): (Vec<&Summary>, Vec<_>) =
-        summaries.iter().take(MAX_SUMMARIES).partition(|summary| summary.is_strict);
+    let summaries = &summaries[..summaries.len().min(MAX_SUMMARIES)];
     let mut bytes = Vec::new();
-    for summary in strict.iter().chain(&others) {
+    for summary in summaries {
         bytes.extend(summary.digest.to_be_bytes());
         bytes.extend(summary.not_done.to_be_bytes());
         bytes.extend(summary.expires_at.micros().to_be_bytes());
     }
-    bytes.extend((strict.len() as u16).to_be_bytes());
+    bytes.extend((summaries.len() as u16).to_be_bytes());
     let checksum = Sha256::digest(&bytes);
     bytes.extend(checksum);
     STANDARD.encode(bytes)
@@ -107,14 +101,13 @@ pub(super) fn decode(text: &str) -> Vec<Summary> {
     }
 
     let (fields, count) = body.as_chunks::<8>();
-    let strict = usize::from(count.try_into().map_or(0, u16::from_be_bytes));
-    let summary = |(number, fields): (usize, &[[u8; 8]; 3])| Summary {
+    let count = usize::from(count.try_into().map_or(0, u16::from_be_bytes));
+    let summary = |fields: &[[u8; 8]; 3]| Summary {
         digest: u64::from_be_bytes(fields[0]),
         not_done: u64::from_be_bytes(fields[1]),
         expires_at: WallTime::from_micros(i64::from_be_bytes(fields[2])),
-        is_strict: number < strict,
     };
-    fields.as_chunks().0.iter().enumerate().map(summary).collect()
+    fields.as_chunks().0.iter().take(count).map(summary).collect()
 }
 
 /// Returns the mask for the record at `position`. In a segment with more than 64 records, several
@@ -168,10 +161,19 @@ mod tests {
     }
 
     #[test]
-    fn only_strict_summaries_are_decoded_as_strict() {
-        let mut all = summaries(3);
-        all[0].is_strict = false;
-        assert_eq!(decode(&encode(&all)), [all[1], all[2], all[0]]);
+    fn summaries_beyond_the_count_are_absent() {
+        let all = summaries(3);
+        let with_count = |count: &[u8]| {
+            let mut bytes = STANDARD.decode(encode(&all)).unwrap();
+            bytes.truncate(3 * 24);
+            bytes.extend(count);
+            bytes.extend(Sha256::digest(&bytes));
+            decode(&STANDARD.encode(bytes))
+        };
+
+        assert_eq!(with_count(&[0, 3]), all);
+        assert_eq!(with_count(&[0, 2]), all[..2]);
+        assert_eq!(with_count(&[]), []);
     }
 
     #[test]

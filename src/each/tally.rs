@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use crate::each::items::Index;
 use crate::each::report::{Failure, Progress, Report};
-use crate::each::settings::Settings;
+use crate::each::settings::Policy;
 
 #[derive(Default)]
 pub(super) struct Tally {
     total: usize,
-    max_failures: Option<u32>,
-    has_attempt_limit: bool,
+    policy: Policy,
 
     done: usize,
     ran_here: usize,
@@ -21,10 +20,8 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    pub(super) fn new(settings: &Settings, total: usize) -> Self {
-        let (max_failures, has_attempt_limit) =
-            (settings.max_failures, settings.max_attempts.is_some());
-        Self { total, max_failures, has_attempt_limit, ..Self::default() }
+    pub(super) fn new(policy: Policy, total: usize) -> Self {
+        Self { total, policy, ..Self::default() }
     }
 
     pub(super) fn on_done(&mut self, index: Index, has_run_here: bool) {
@@ -66,7 +63,7 @@ impl Tally {
     }
 
     pub(super) fn must_halt(&self) -> bool {
-        self.max_failures.is_some_and(|limit| self.failed_attempts >= limit as usize)
+        self.policy.max_failures.is_some_and(|limit| self.failed_attempts >= limit as usize)
     }
 
     /// Whether this call has made any attempt.
@@ -81,7 +78,7 @@ impl Tally {
     /// Returns the progress, without `waiting_for`.
     pub(super) fn progress(&self) -> Progress {
         // Without an attempt limit, most items that failed here will eventually be given up.
-        let failing = if self.has_attempt_limit { 0 } else { self.failed_here.len() };
+        let failing = if self.policy.max_attempts.is_some() { 0 } else { self.failed_here.len() };
         let Self { total, done, ran_here, .. } = *self;
         Progress { total, done, failed: self.given_up.len() + failing, ran_here, waiting_for: 0 }
     }

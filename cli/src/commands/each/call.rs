@@ -11,9 +11,9 @@ use leaselock::{Holding, Store};
 use crate::acquire::{nested, request, wait};
 use crate::clock;
 use crate::commands::each::display::Display;
+use crate::commands::each::item_loop::ItemLoop;
 use crate::commands::each::slot::{Listeners, Slot};
 use crate::commands::each::tally::Tally;
-use crate::commands::each::worker::Worker;
 use crate::commands::each::{estimates, progress};
 use crate::output::exit::CliError;
 use crate::supervisor::job::Job;
@@ -61,10 +61,10 @@ impl Call<'_> {
         };
 
         let Self { job, display, .. } = *self;
-        let mut workers = Vec::new();
+        let mut loops = Vec::new();
         for ((slot, batch), signals) in self.slots.iter().zip(batches).zip(of_slots) {
             let job = job.for_slot(slot.number);
-            workers.push(Worker::new(job, &store, slot, display, batch, signals).run());
+            loops.push(ItemLoop::new(job, &store, slot, display, batch, signals).run());
         }
         // The library also reads `LEASELOCK_HELD`, but would miss an outer command on the other side
         // of `sudo`.
@@ -72,16 +72,16 @@ impl Call<'_> {
         let estimating =
             estimates::run(&store, each.estimator(self.items), display.has_bar, &display.gauge);
         let endings = tokio::select! {
-            // Take a signal before the workers can end because of it. If it were still pending, it
+            // Take a signal before the slots can end because of it. If it were still pending, it
             // would abort the shutdown.
             biased;
             never = note_signals(&mut signals, tally) => match never {},
-            endings = outer_locks.scope(Box::pin(join_all(workers))) => endings,
+            endings = outer_locks.scope(Box::pin(join_all(loops))) => endings,
             never = estimating, if !job.global.quiet => match never {},
             never = progress::print_lines(job, &display.gauge), if !display.has_bar => match never {},
         };
         for ending in endings {
-            tally.on_worker_ended(ending);
+            tally.on_slot_ended(ending);
         }
 
         if job.keeps_stderr
@@ -103,7 +103,7 @@ impl Call<'_> {
         let gauge = self.display.gauge.clone();
         let each = self.options.each(self.job, &store);
         let each = each.on_progress(move |progress| gauge.lock().on_progress(progress));
-        let batches = each.start_in(self.items, self.slots.len())?;
+        let batches = each.start_many(self.items, self.slots.len())?;
         Ok((store, each, batches))
     }
 }

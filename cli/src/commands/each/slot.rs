@@ -98,7 +98,7 @@ pub(super) fn listen(slots: &[Slot]) -> Result<Listeners, CliError> {
     let mut of_slots = Vec::new();
     for _ in slots {
         let mut signals = Signals::listen()?;
-        // A worker whose child had the terminal may repeat a signal that we've all had.
+        // A slot whose child had the terminal may repeat a signal that we've all had.
         signals.drop_duplicates();
         of_slots.push(signals);
     }

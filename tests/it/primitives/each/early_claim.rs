@@ -3,6 +3,7 @@
 use std::assert_matches;
 
 use leaselock::LockOptions;
+use leaselock::each::Items;
 use leaselock::each::{Batch, Claim};
 use leaselock_test_support::bucket::Verb;
 
@@ -14,7 +15,8 @@ async fn claim(fleet: &Fleet, slot: &mut Batch) -> Claim {
 
 /// Returns a slot that has recorded the success of `f0000`, and has claimed `f0001` with it.
 async fn slot_with_early_claim(fleet: &Fleet, each: &Each) -> Batch {
-    let mut slot = each.start_many(files(3), 1).expect("is valid").remove(0);
+    let mut slot =
+        each.start_many(&Items::new(files(3)).expect("are valid"), 1).expect("is valid").remove(0);
     let first = claim(fleet, &mut slot).await;
     fleet.run(first.run.finish(&())).await.expect("records");
     fleet.world.clock.pass(2 * ROUND_TRIP).await;
@@ -156,7 +158,8 @@ async fn call_that_is_dropped_at_any_moment_charges_only_an_item_that_has_begun(
 async fn nothing_is_claimed_while_the_work_runs_or_with_a_failure() {
     let fleet = Fleet::new();
     let each = fleet.process().await.store.each("job");
-    let mut slot = each.start_many(files(3), 1).expect("is valid").remove(0);
+    let mut slot =
+        each.start_many(&Items::new(files(3)).expect("are valid"), 1).expect("is valid").remove(0);
     let first = claim(&fleet, &mut slot).await;
     fleet.world.clock.pass(5 * SECOND).await;
     fleet.run(first.run.fail("bad input")).await.expect("is held");

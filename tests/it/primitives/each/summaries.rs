@@ -307,7 +307,7 @@ async fn survey_does_not_hide_a_holder_that_never_writes_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn summaries_of_an_older_client_serve_all_but_skim() {
+async fn summaries_without_a_count_cost_one_reread() {
     let (fleet, items) = (Fleet::new(), files(60));
     fleet.finish("job", &items, 4).await;
     // An older client decodes whole summaries of 24 bytes, and encodes only those.
@@ -319,15 +319,11 @@ async fn summaries_of_an_older_client_serve_all_but_skim() {
     };
     fleet.edit_notes(rewrite).await;
 
-    assert_eq!(fleet.requests_of_call(&items, &[]).await, 3);
-    assert_eq!((fleet.inspect().await.succeeded, fleet.take_requests()), (60, 3));
     assert_eq!(fleet.skim(None).await.records.len(), 60);
+    assert!(fleet.requests_of_call(&items, &[]).await > 60);
 
-    // They don't become strict by being stored again beside ours.
-    let more = files(100);
-    assert_eq!(fleet.complete(1, &more).await, more[60..]);
-    let found = fleet.skim(None).await;
-    assert!(found.done > 0 && found.names().contains(&"job/f0000"), "{}", found.done);
+    assert_eq!(fleet.requests_of_call(&items, &[]).await, 3);
+    assert_eq!(fleet.skim(None).await.done, 60);
 }
 
 /// Returns the requests of `inspect` for the first batch, and of `skim` for all.

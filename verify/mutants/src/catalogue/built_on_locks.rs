@@ -93,9 +93,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "`ls` misses a holder that an older client's summary calls done",
         caught_by: Rust(
             "it",
-            "primitives::each::summaries::summaries_of_an_older_client_serve_all_but_skim",
+            "primitives::each::summaries::summaries_without_a_count_cost_one_reread",
         ),
-        edits: &[replace("src/each/skim.rs", "|summary| «summary.is_strict»", "true")],
+        edits: &[replace("src/each/summary.rs", ".take(«count»)", "count.max(usize::MAX)")],
     },
     Mutant {
         name: "survey-lists-after-other-shard",

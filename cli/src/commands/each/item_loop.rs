@@ -1,4 +1,4 @@
-//! A *worker* is the loop of one slot: it claims items one at a time, and runs the child for each.
+//! The loop of one slot, which claims items one at a time, and runs the child for each.
 //!
 //! The library's [`Batch`] picks the items. Once claimed, an item runs as a [`Term`], just like
 //! `run --once`: it has the same watchdog, and success is decided and recorded in the same way.
@@ -26,7 +26,7 @@ use crate::sys::signals::Signals;
 use crate::sys::terminal::CtrlC;
 use crate::watchdog::protocol::{Item, ToWatchdog};
 
-pub(super) struct Worker<'a> {
+pub(super) struct ItemLoop<'a> {
     job: Job<'a>,
     store: &'a Store,
     slot: &'a Slot,
@@ -37,16 +37,16 @@ pub(super) struct Worker<'a> {
     ctrl_c: Option<CtrlC>,
 }
 
-/// How a worker has ended.
+/// How a slot has ended.
 pub(super) struct Ending {
-    /// At most one worker gets the call's report.
+    /// At most one slot gets the call's report.
     pub(super) result: Result<Option<Report>, Stop>,
     /// How many items had succeeded in the whole call by then.
     pub(super) ran_here: usize,
     pub(super) ctrl_c: Option<CtrlC>,
 }
 
-/// Why a worker stopped early. Unless it has retired, the others start no more items.
+/// Why a slot stopped early. Unless it has retired, the others start no more items.
 pub(super) enum Stop {
     Signal(i32),
     /// We failed to forward a child's stdout.
@@ -56,7 +56,7 @@ pub(super) enum Stop {
     Retired(CliError),
 }
 
-impl<'a> Worker<'a> {
+impl<'a> ItemLoop<'a> {
     pub(super) fn new(
         job: Job<'a>,
         store: &'a Store,
@@ -68,7 +68,7 @@ impl<'a> Worker<'a> {
         Self { job, store, slot, display, batch, signals, ctrl_c: None }
     }
 
-    /// Runs the child for each item in turn. On return the batch is dropped, so the other workers
+    /// Runs the child for each item in turn. On return the batch is dropped, so the other slots
     /// don't wait for this one, and an item that it had claimed ahead is released.
     pub(super) async fn run(mut self) -> Ending {
         let result = self.run_items().await;
@@ -106,10 +106,10 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Runs the child for one item and records the outcome. `number` counts this worker's runs.
+    /// Runs the child for one item and records the outcome. `number` counts this slot's runs.
     ///
     /// # Errors
-    /// Fails if this worker shouldn't start any more items. A failing child isn't a reason to stop.
+    /// Fails if this slot shouldn't start any more items. A failing child isn't a reason to stop.
     async fn run_item(&mut self, claim: Claim, number: u64) -> Result<(), Stop> {
         let Claim { item, key, run, .. } = claim;
         let misreader = template::misreader_of(&item, &self.job.args.command);
@@ -156,7 +156,7 @@ impl<'a> Worker<'a> {
 
         self.ctrl_c = summary.ctrl_c;
         // A child that prompts takes over the terminal, so ^C reaches only that child. Pass it on,
-        // because the user wants to stop the other workers too.
+        // because the user wants to stop the other slots too.
         if let Some(CtrlC::ToChild) = self.ctrl_c {
             let _ = raise(Signal::SIGINT);
         }
