@@ -3,7 +3,7 @@
 //! This doesn't open the store, so it works even if the store's settings are wrong. Secrets are
 //! redacted.
 
-use url::Url;
+use leaselock::local_store;
 
 use crate::args::GlobalArgs;
 use crate::config::keys::KEYS;
@@ -32,15 +32,14 @@ pub(crate) fn show_config(global: &GlobalArgs, settings: &Settings) -> Result<u8
     }
 
     // The provider's variables or a profile may choose the server, which no row above would show.
-    // A line that is no URL may be the rest of a password, whose start would pass for an endpoint.
-    if global.store.iter().all(|url| Url::parse(url).is_ok()) {
-        for url in &global.store {
-            match open::builder(global, url).endpoint() {
-                Ok(Some(endpoint)) => rows.push(row(["endpoint", &endpoint.url, &endpoint.origin])),
-                Ok(None) => {}
-                Err(error) => rows.push(row(["endpoint", "(unknown)", error.message()])),
-            }
+    // A store that doesn't parse may be the rest of a password, whose start passes for an endpoint.
+    let urls = global.store.iter().filter(|url| *url != local_store::NAME);
+    match urls.map(|url| open::builder(global, url).endpoint()).collect::<Result<Vec<_>, _>>() {
+        Ok(endpoints) => {
+            let endpoints = endpoints.iter().flatten();
+            rows.extend(endpoints.map(|it| row(["endpoint", &it.url, &it.origin])));
         }
+        Err(error) => rows.push(row(["endpoint", "(unknown)", error.message()])),
     }
 
     stdout::print(&layout::table(&rows))?;

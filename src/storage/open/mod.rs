@@ -60,15 +60,7 @@ const _: () = {
 /// Fails if the URL or an option is invalid, a withheld option is missing, or the directory is
 /// unusable.
 pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, String)> {
-    reject_tilde(text, &options.variables)?;
-    let mut url = Url::parse(text).map_err(|error| not_a_url(text, error))?;
-    // Treat az://CONTAINER@ACCOUNT… as an alias of the `abfss` form, which preserves the part
-    // before the `@`. `set_scheme` can't fail, since neither scheme is special to the parser.
-    if url.scheme() == "az" && !url.username().is_empty() && azure_domain(&url).is_some() {
-        let _ = url.set_scheme("abfss");
-    }
-    reject_misleading(text, &url)?;
-    reject_variables(text, &url)?;
+    let mut url = parse(text, &options)?;
 
     // Extract the options first, because `remove_secrets` drops the query. An option in the URL
     // overrides a caller's option with the same spelling.
@@ -112,23 +104,36 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
     Ok((assemble(opened, options), printable))
 }
 
+fn parse(text: &str, options: &OpenOptions) -> Result<Url> {
+    reject_tilde(text, &options.variables)?;
+    let mut url = Url::parse(text).map_err(|error| not_a_url(text, error))?;
+    // Treat az://CONTAINER@ACCOUNT… as an alias of the `abfss` form, which preserves the part
+    // before the `@`. `set_scheme` can't fail, since neither scheme is special to the parser.
+    if url.scheme() == "az" && !url.username().is_empty() && azure_domain(&url).is_some() {
+        let _ = url.set_scheme("abfss");
+    }
+    reject_misleading(text, &url)?;
+    reject_variables(text, &url)?;
+    Ok(url)
+}
+
 /// Returns the endpoint that a setting chooses for the store at the URL `text`, if any.
 ///
 /// # Errors
-/// Fails if the settings are invalid or contradict each other.
+/// Fails if the URL or the settings are invalid, or contradict each other.
 pub(crate) fn endpoint(text: &str, mut options: OpenOptions) -> Result<Option<Endpoint>> {
-    let Ok(url) = Url::parse(text) else { return Ok(None) };
+    let url = parse(text, &options)?;
     options.store_options.extend(options_in(&url));
     require_withheld_options(&mut options)?;
     reject_joined_options(&options)?;
     options.take_max_requests(None)?;
-    match scheme_of(text, &url) {
+    match scheme_of(text, &url)? {
         #[cfg(feature = "aws-base")]
-        Ok(ObjectStoreScheme::AmazonS3) => cloud::aws::endpoint(&mut options),
+        ObjectStoreScheme::AmazonS3 => cloud::aws::endpoint(&mut options),
         #[cfg(feature = "azure-base")]
-        Ok(ObjectStoreScheme::MicrosoftAzure) => cloud::azure::endpoint(&url, &mut options),
+        ObjectStoreScheme::MicrosoftAzure => cloud::azure::endpoint(&url, &mut options),
         #[cfg(feature = "gcp-base")]
-        Ok(ObjectStoreScheme::GoogleCloudStorage) => cloud::gcp::endpoint(&options),
+        ObjectStoreScheme::GoogleCloudStorage => cloud::gcp::endpoint(&options),
         _ => Ok(None),
     }
 }

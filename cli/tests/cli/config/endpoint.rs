@@ -25,10 +25,22 @@ fn config_names_the_variable_that_chose_the_endpoint() {
 #[test]
 fn config_shows_why_an_endpoint_is_refused() {
     let home = Home::new();
-    let mut command = home.leaselock(&["config", "--store", "az://lake"]);
-    let output = finish(command.env("AZURE_ENDPOINT", "http://127.0.0.1:1"));
-    assert_code(&output, 0);
-    assert!(stdout(&output).contains("AZURE_ENDPOINT"), "{}", stdout(&output));
+    for (store, variable) in [("az://lake", "AZURE_ENDPOINT"), ("gs://lake", "GOOGLE_BASE_URL")] {
+        let mut command = home.leaselock(&["config", "--store", store]);
+        let output = finish(command.env(variable, "http://127.0.0.1:1"));
+        assert_code(&output, 0);
+        assert!(stdout(&output).contains(variable), "{}", stdout(&output));
+    }
+}
+
+#[test]
+fn config_shows_no_endpoint_if_any_store_does_not_parse() {
+    let home = Home::new();
+    for other in ["no URL", "no:scheme", "s3://lake#fragment"] {
+        let stores = format!("s3://lake?aws_endpoint=https://u:12\n{other}");
+        let shown = setting(&mut home.leaselock(&["--store", &stores]), "endpoint");
+        assert!(shown[0].starts_with("(unknown)"), "{shown:?}");
+    }
 }
 
 #[test]

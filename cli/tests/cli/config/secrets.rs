@@ -288,8 +288,9 @@ fn damaged_store_shows_no_secret_in_the_command() {
     let mut random = fastrand::Rng::with_seed(1);
     let home = Home::new();
     // A line break makes two stores, and the first one's endpoint is the start of the password.
-    let split = ["/y@localhost/s3", "y@localhost/s3", "localhost/s3"]
-        .map(|rest| format!("s3://b/p?aws_endpoint=https://u:12/xMARK\n{rest}"));
+    // So it is if a `#` cuts the password off, or if its `@` is lost.
+    let split = ["\ny@localhost/s3", "\nlocalhost/s3", "\nmo:re@h", "#y@localhost", "localhost/s3"]
+        .map(|rest| format!("s3://b/p?aws_endpoint=https://u:12/xMARK{rest}"));
     for store in split.into_iter().chain((0..30).map(|_| damaged_store(&mut random))) {
         let options = store.split_once('?').map_or(&*store, |(_, options)| options);
         let as_store = ["--store", &store];

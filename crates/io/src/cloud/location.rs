@@ -153,7 +153,9 @@ pub(super) fn shown_endpoint(endpoint: &str) -> String {
     let endpoint = endpoint.split_whitespace().next().unwrap_or_default();
     match Url::parse(endpoint) {
         Ok(url) if url.has_host() && misplaced_secret(endpoint).is_none() => {
-            url.origin().ascii_serialization() + url.path().trim_end_matches('/')
+            // If the `@` after a password was lost, the rest of that password looks like a path.
+            let origin = url.origin().ascii_serialization();
+            if url.path() == "/" { origin } else { format!("{origin}/{HIDDEN}") }
         }
         _ => HIDDEN.to_owned(),
     }
