@@ -127,9 +127,7 @@ fn usage_error(mut error: clap::Error) -> ExitCode {
     let _ = error.print();
     // clap's own message wouldn't point the user to `break`.
     if wants_break {
-        format::print_status(
-            "hint: to free the lock of another process, run `leaselock break LOCK`",
-        );
+        format::print_status("hint: `leaselock break` frees the lock of another process");
     }
 
     // clap also reports `--help` and `--version` as errors, but prints them to stdout. They must

@@ -207,7 +207,7 @@ fn path_of_a_file_as_a_key_leads_to_escape() {
 fn guesses_at_freeing_a_lock_lead_to_break() {
     let sandbox = Sandbox::new();
     for line in ["release a", "release --force a", "unlock a", "force-unlock a"] {
-        says(&sandbox, line, 64, "`leaselock break LOCK`");
+        says(&sandbox, line, 64, "`leaselock break` frees");
     }
 }
 
