@@ -8,6 +8,7 @@
 //! - A success is recorded only for work that ran to completion, for that key and period. No period
 //!   is skipped without a report, and no work starts beyond its caller's `max_attempts`.
 //! - Outputs that are named after a job's cursor contain each row exactly once.
+//! - A repair rejects the late successes of earlier runs, and nothing else does without a reason.
 //! - An entry that has left a record never returns, and an ended ticket never reopens.
 //! - Unless a fault affects it, a waiter acquires a free lock, or a dead holder's lock, in time and
 //!   in order. Once the faults stop, every user gets every lock.
@@ -41,6 +42,7 @@ mod progress;
 mod pruning;
 mod queue;
 mod quorum;
+mod repairs;
 mod succession;
 mod summary;
 mod table;
@@ -64,6 +66,7 @@ use ledger::users::{TrackedCall, TrackedGuard};
 
 pub(crate) use ledger::batch::{Attempt, BatchCall};
 pub(crate) use ledger::keys::RunFacts;
+pub(crate) use ledger::repairs::RepairOrder;
 pub(crate) use ledger::users::{Claim, HandoffGroup, Mode, Observer, Outcome, Writer};
 pub(crate) use summary::summary;
 
@@ -107,6 +110,8 @@ pub(crate) struct Checker {
     answers_have_dates: bool,
     /// The period length, if the keys' work runs on a schedule.
     period: Option<Duration>,
+    /// Whether the keys' work has a fingerprint.
+    has_fingerprints: bool,
 }
 
 impl Checker {
@@ -139,6 +144,7 @@ impl Checker {
             listings_tell_ages: plan.store.dates_objects,
             answers_have_dates: plan.store.cloud.is_some() && !plan.store.behind_proxy,
             period: plan.once.and_then(|once| once.period),
+            has_fingerprints: plan.has_fingerprints(),
         }
     }
 

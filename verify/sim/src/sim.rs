@@ -21,7 +21,7 @@ use crate::plan::Plan;
 use crate::plan::faults::{FaultKind, Target};
 use crate::process::Process;
 use crate::trace::{Kind, Timeline};
-use crate::workload::{User, break_lease, forget, prune, shut_down};
+use crate::workload::{User, break_lease, forget, prune, repair, shut_down};
 use crate::world::{Shared, World, lock};
 
 /// The result of a run.
@@ -219,6 +219,12 @@ impl Sim<'_> {
                 let Some(running) = &mut self.processes[process] else { return };
                 let store = running.operator();
                 running.spawn(forget(store, running.clock.clone(), which));
+                self.step(process);
+            }
+            FaultKind::Repair { process, lock: which, cursor, prompt } => {
+                let Some(running) = &mut self.processes[process] else { return };
+                let store = running.operator();
+                running.spawn(repair(store, running.clock.clone(), which, cursor, prompt));
                 self.step(process);
             }
             FaultKind::Prune { process } => {

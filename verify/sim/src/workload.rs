@@ -14,6 +14,7 @@ mod overdue;
 mod pruner;
 mod queue_locks;
 mod quorum;
+mod repair;
 mod scenes;
 mod table;
 
@@ -43,6 +44,7 @@ use crate::world::{World, lock};
 use lock_or_election::{AnyGuard, LockOrElection};
 
 pub(crate) use pruner::prune;
+pub(crate) use repair::repair;
 
 /// A task that uses one store handle.
 pub(crate) struct User {

@@ -103,7 +103,8 @@ impl Checker {
             ErrorKind::Unconfirmed => ["a recording", "a batch", "the table"].contains(&what),
             ErrorKind::Fenced | ErrorKind::Conflict => what == "the table",
             ErrorKind::TokenMismatch => what == "a break" || what == "forgetting",
-            ErrorKind::NotHeld => ["a break", "a resize", "forgetting"].contains(&what),
+            ErrorKind::NotHeld => ["a break", "a resize", "forgetting", "a repair"].contains(&what),
+            ErrorKind::Busy => what == "a repair",
             ErrorKind::LimitMismatch => what == "an acquisition" || what == "a resize",
             _ => false,
         };

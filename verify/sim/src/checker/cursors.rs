@@ -19,7 +19,8 @@ impl Checker {
         let (lock, id) = (self.guards[guard].lock, self.guards[guard].id);
         let token = self.token_of(guard);
         let load = &mut self.locks[lock].work.load;
-        if load.outputs.get(&after).is_some_and(|output| output.token > token) {
+        let is_replaced = load.outputs.get(&after).is_some_and(|output| output.token > token);
+        if is_replaced || token <= load.fenced_up_to {
             return None;
         }
 
@@ -36,7 +37,8 @@ impl Checker {
     /// Compares the cursor that a run was `told` with the `facts` when its entry was written.
     pub(super) fn judge_cursor_of_run(&mut self, now: Time, facts: RunFacts, told: RunFacts) {
         if told.cursor != facts.cursor {
-            let promise = "a run receives the latest cursor of a success that wasn't forgotten";
+            let promise =
+                "a run receives the latest cursor that was set, or left and not forgotten";
             self.violate(now, promise, || format!("{told:?} instead of {facts:?}"));
         }
         if facts.cursor > 0 && facts.missed_periods > 0 {

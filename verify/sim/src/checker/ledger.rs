@@ -5,6 +5,7 @@ pub(super) mod batch;
 pub(super) mod history;
 pub(super) mod keys;
 pub(super) mod locks;
+pub(super) mod repairs;
 pub(super) mod table;
 pub(super) mod tickets;
 pub(super) mod users;

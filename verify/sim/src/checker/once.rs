@@ -10,7 +10,8 @@
 //! Every run returns a unique result. That lets us identify the run even if its result is recorded
 //! under a later entry, with a different token.
 //!
-//! This module also forwards a key's events to `attempts`, `periods`, `cursors` and `plain_holds`.
+//! This module also forwards a key's events to `attempts`, `periods`, `cursors`, `repairs` and
+//! `plain_holds`.
 
 use leaselock::ErrorKind;
 use proto::record::{EndReason, HolderEntry, OnceResult, Payload, Record};
@@ -87,6 +88,7 @@ impl Checker {
         self.judge_plain_holds(now, &write);
         self.judge_change_of_period(now, &write);
         self.note_end_of_period(&write);
+        self.judge_repair(now, &write);
         self.judge_attempts(now, &write);
         self.judge_results(now, &write);
         self.note_wanted_since(&write);
@@ -243,6 +245,9 @@ impl Checker {
         if run.is_some_and(|run| self.was_taken_without_work(write.lock, run.entered)) {
             self.counts.add("results recorded after a hold without work");
         }
+        if let Some(run) = run {
+            self.judge_success_after_repair(now, write, run);
+        }
         self.period_succeeded(now, write.lock, period);
         if let Some(id) = run_id {
             self.judge_new_cursor(now, write, id, done);
@@ -364,6 +369,7 @@ impl Checker {
         let entered = work.runs.get(&id).map_or(now, |run| run.entered);
         let has_later_result = work.recorded.last().is_some_and(|last| last.from > entered);
         let has_left_period = work.period_changed.is_some_and(|at| at > entered);
+        let is_repaired = !self.has_fingerprints && work.repaired.is_some_and(|it| it.at > entered);
 
         self.counts.add("results refused");
         if is_there {
@@ -371,10 +377,12 @@ impl Checker {
                 format!("token {token}")
             });
         }
-        if has_left_period {
+        if is_repaired && !has_later_result {
+            self.counts.add("results refused after a repair");
+        } else if has_left_period {
             self.counts.add("results refused after their period");
         } else if !has_later_result {
-            let promise = "a success yields only to another success, or to a later period";
+            let promise = "a success yields only to another success, a later period or a repair";
             self.violate(now, promise, || format!("{result} of {token}"));
         }
     }

@@ -9,6 +9,7 @@ use proto::record::{EndReason, HolderEntry, Kind, Record};
 
 use super::Checker;
 use super::ledger::locks::{Acquisition, HandoffLease, QuorumRole};
+use super::ledger::repairs::RepairOrder;
 use super::ledger::users::{HandoffGroup, Writer};
 use crate::clock::Time;
 use crate::events::Events;
@@ -46,7 +47,7 @@ impl Checker {
         if before.is_some() != self.locks[lock].record.is_some() {
             self.violate(now, "the checker knows which records exist", || key.to_owned());
         }
-        let kind = self.kind_after_write(lock, &record);
+        let kind = self.kind_after_write(lock, writer, &record);
         if record.kind != kind {
             let kinds = (kind, record.kind);
             self.violate(now, "a name has one kind", || format!("p{process}: {kinds:?}"));
@@ -84,9 +85,9 @@ impl Checker {
         }
     }
 
-    /// Returns the kind that `record` must have. A key is a plain lock until its first run or
-    /// period.
-    fn kind_after_write(&self, lock: usize, record: &Record) -> Kind {
+    /// Returns the kind that `record` must have. A key is a plain lock until its first run,
+    /// period or cursor.
+    fn kind_after_write(&self, lock: usize, writer: Writer, record: &Record) -> Kind {
         let tracked = &self.locks[lock];
         // To cancel a create that may still arrive, a call creates a free record of its own kind.
         let is_created_free = tracked.record.is_none() && record.holders.is_empty();
@@ -95,6 +96,7 @@ impl Checker {
         }
         let has_had_work = tracked.record.as_ref().is_some_and(|before| before.kind == Kind::Once)
             || record.period.is_some()
+            || (writer.operator && (is_created_free || RepairOrder::last_in(record).is_some()))
             || record.holders.iter().any(|entry| self.is_run(entry));
         if tracked.kind == Kind::Once && !has_had_work { Kind::Lock } else { tracked.kind }
     }

@@ -52,6 +52,9 @@ pub(crate) enum FaultKind {
     Break { process: usize, lock: usize, force: bool },
     /// An operator in this process forgets the key at index `lock`.
     Forget { process: usize, lock: usize },
+    /// An operator in this process repairs the key at index `lock`, and takes `prompt` to confirm.
+    /// It may set the job's `cursor`, which 0 clears.
+    Repair { process: usize, lock: usize, cursor: Option<u64>, prompt: Duration },
     /// The network is faulty for one process, or for all if `process` is `None`.
     Network { process: Option<usize>, length: Duration, network_faults: NetworkFaults },
     /// Like `Network`, but only for the requests in `target`.

@@ -120,6 +120,31 @@ pub(crate) fn key_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     (0..rng.one_of(&[3, 6, 12])).map(|_| draw_one(rng)).collect()
 }
 
+/// Draws repairs of run-once keys. Many come while a process is paused for longer than its lease.
+pub(crate) fn repairs(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
+    let Some(once) = plan.once.filter(|once| once.has_operators) else { return Vec::new() };
+    let mut faults = Vec::new();
+    for _ in 0..rng.one_of(&[0, 2, 6]) {
+        let mut at = if rng.chance(10) { Duration::ZERO } else { rng.up_to(plan.length) };
+        if !at.is_zero() && rng.chance(50) {
+            let length = rng.between(plan.ttl * 2, plan.ttl * 3);
+            let kind = FaultKind::Pause { process: rng.below(plan.processes.len()), length };
+            faults.push(Fault { time: FaultTime::At(at), kind });
+            at += rng.between(plan.ttl, length);
+        }
+
+        let sets_cursor = once.period.is_some() && rng.chance(50);
+        let kind = FaultKind::Repair {
+            process: rng.below(plan.processes.len()),
+            lock: plan.once_keys().start + rng.below(once.keys),
+            cursor: sets_cursor.then(|| rng.one_of(&[0, 1, 3, 10])),
+            prompt: if rng.chance(30) { rng.up_to(plan.ttl) } else { Duration::ZERO },
+        };
+        faults.push(Fault { time: FaultTime::At(at.min(plan.length)), kind });
+    }
+    faults
+}
+
 /// Draws faults for a batch: operator actions and throttling on its records, and extra crashes and
 /// pauses for its workers.
 pub(crate) fn batch_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {

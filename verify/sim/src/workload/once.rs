@@ -298,6 +298,9 @@ impl User {
             }
             None => self.store.once(key),
         };
+        if self.plan.has_fingerprints() {
+            once = once.fingerprint("the same request");
+        }
         once = once.ttl(self.ttl()).retry_after(limits.retry_after);
         if let Some(limit) = limits.max_attempts {
             once = once.max_attempts(limit);

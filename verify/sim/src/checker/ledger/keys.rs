@@ -35,7 +35,17 @@ pub(crate) struct TrackedWork {
     pub(crate) period_changed: Option<Time>,
     /// The `wanted_since` values set by calls that were waiting to run the work.
     pub(crate) wanted_since: BTreeSet<WallTime>,
+    /// The latest repair.
+    pub(crate) repaired: Option<Repaired>,
     pub(crate) load: TrackedLoad,
+}
+
+/// The write in which a repair forgot a key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Repaired {
+    pub(crate) at: Time,
+    /// The id of the history entry that it added.
+    pub(crate) entry: HolderId,
 }
 
 /// A scheduled job's incremental load. A cursor is the number of a row, or 0 for none.
@@ -47,7 +57,9 @@ pub(crate) struct TrackedLoad {
     pub(crate) outputs: BTreeMap<u64, Output>,
     /// The cursor that each run has set.
     pub(crate) cursors_set: BTreeMap<HolderId, u64>,
-    /// The cursor from earlier periods.
+    /// The counter when an operator last set the cursor. Runs with such tokens can't write outputs.
+    pub(crate) fenced_up_to: u64,
+    /// The cursor from earlier periods, or from an operator.
     pub(crate) received: u64,
     /// The cursor that the current period's success has stored.
     pub(crate) left: Option<u64>,

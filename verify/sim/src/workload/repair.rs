@@ -1,0 +1,39 @@
+//! An operator who repairs a key with `Store::forget`.
+
+use std::time::Duration;
+
+use leaselock::{Result, Store};
+
+use crate::checker::RepairOrder;
+use crate::process::SimClock;
+use crate::world::lock;
+
+/// Repairs the key at index `which`, and sets its `cursor`, which 0 clears. The operator takes
+/// `prompt` to confirm the plan.
+pub(crate) async fn repair(
+    store: Store,
+    clock: SimClock,
+    which: usize,
+    cursor: Option<u64>,
+    prompt: Duration,
+) {
+    let mut request = store.forget([lock(&clock.world).plan.name_of(which)]);
+    request = match cursor {
+        Some(0) => request.clear_cursor(),
+        Some(row) => request.cursor(row.to_string()),
+        None => request,
+    };
+
+    let result: Result<()> = async {
+        let plan = request.plan().await?;
+        let has_seen_success = plan.keys().any(|key| key.done.is_some());
+        let order = RepairOrder { has_seen_success, cursor };
+        clock.sleep(prompt).await;
+        plan.forget(Some("an operator"), Some(&order.to_string())).await
+    }
+    .await;
+
+    if let Err(error) = result {
+        lock(&clock.world).judge_error(clock.process, "a repair", error.kind());
+    }
+}
