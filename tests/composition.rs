@@ -264,6 +264,8 @@ mod below_six_traced_functions {
         break_lease: store.lock("a").break_lease(Break::force());
         history: store.listing("a").history();
         prune: store.prune("a", &PruneOptions::new());
+        show: store.show("a");
+        forget: store.forget(["a"]).plan().await?.forget(None, None);
     }
 }
 

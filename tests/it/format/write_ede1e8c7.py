@@ -46,11 +46,14 @@ def write_cursors(cli: Cli) -> None:
     cli.call("forget", "--force", "load/forgotten")
 
 
-def write_batch(cli: Cli) -> None:
+def write_batches(cli: Cli) -> None:
     fail_on_7 = ["sh", "-c", f'test "$0" != 7 || {{ {FAIL[2]}; }}']
     items = "\n".join(map(str, range(20)))
+    cli.call("each", "--keep-stderr", "sales", "--", *fail_on_7, stdin=items, expect=123)
+
+    # The second call surveys the finished items, and stores summaries.
     for _ in range(2):
-        cli.call("each", "--keep-stderr", "sales", "--", *fail_on_7, stdin=items, expect=123)
+        cli.call("each", "import", "--", "true", stdin=items)
 
 
 def main() -> None:
@@ -58,7 +61,7 @@ def main() -> None:
         sys.exit(__doc__)
     cli = Cli(sys.argv[1])
     with empty_bucket():
-        write_batch(cli)
+        write_batches(cli)
         write_cursors(cli)
         store = {"objects": [download(key) for key in keys()]}
     print(json.dumps(store, indent=1))

@@ -113,7 +113,7 @@ async fn work_as_observer(store: &Store) -> leaselock::Result<()> {
     assert!(locks.len() > 5, "there are locks to see: {}", locks.len());
     let below: Vec<_> =
         store.listing("APP/").names().map_ok(|listed| listed.name).try_collect().await?;
-    assert_eq!(below.len(), locks.len() - 1, "only the marker is elsewhere");
+    assert_eq!(below.len(), locks.len(), "only the marker is elsewhere, and is not listed");
     store.lock("APP/nightly").inspect().await?;
     store.lock("APP/never-used").inspect().await?;
     store.once("APP/close").inspect().await?;
