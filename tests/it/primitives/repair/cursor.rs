@@ -96,6 +96,23 @@ async fn first_cursor_can_be_set_before_the_first_run_but_only_alone() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn lock_that_loses_its_create_to_a_first_cursor_is_not_busy() {
+    let world = world();
+    let (caller, connection) = process(&world).await;
+    let lock = caller.lock(JOB);
+    connection.hold_puts();
+
+    let set_cursor = async {
+        connection.wait_for_held(1).await;
+        set(&store(&world).await, "500").await;
+        connection.release_puts();
+    };
+    let (acquired, ()) = tokio::join!(lock.try_acquire(), set_cursor);
+
+    drop(acquired.expect("nobody has held it"));
+}
+
 /// A create with a history wouldn't be recognised as late (hazard H65).
 #[tokio::test(start_paused = true)]
 async fn delayed_first_cursor_does_not_lower_the_tokens_of_a_pruned_job() {

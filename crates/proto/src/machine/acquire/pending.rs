@@ -38,7 +38,7 @@ use crate::machine::snapshot::Snapshot;
 use crate::protocol::admission::queue::{is_below_start, is_crowded, was_turn_broken};
 use crate::protocol::expiry::until_first_renewal;
 use crate::protocol::late_creation;
-use crate::record::{HolderEntry, Kind, Mode, Record};
+use crate::record::{EndReason, HolderEntry, Kind, Mode, Record};
 use crate::types::error::{Error, ErrorKind};
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading};
@@ -292,7 +292,9 @@ impl PendingAcquire {
         self.conflicts += 1;
 
         let counter = snapshot.record().map(|record| record.token);
-        let past = winner.history.iter().map(|hold| hold.token);
+        // Setting a new job's cursor leaves an entry with a new token, although nobody has held it.
+        let holds = winner.history.iter().filter(|hold| hold.ended != EndReason::Forgotten);
+        let past = holds.map(|hold| hold.token);
         let mut tokens = winner.holders.iter().map(|entry| entry.token).chain(past);
         let was_attempt = snapshot.was_requested_after(self.started_op);
         let was_taken = was_attempt && tokens.any(|token| Some(token) > counter);
