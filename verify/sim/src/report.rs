@@ -89,7 +89,6 @@ const SOMETIMES: &[&str] = &[
     "results forgotten",
     "keys repaired",
     "results refused after a repair",
-    "results with a fingerprint recorded after a repair",
     "runs cancelled by a loss",
     "runs released unused",
     "attempts gone wrong: failed",

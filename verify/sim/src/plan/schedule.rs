@@ -6,6 +6,7 @@ use rand::rngs::SmallRng;
 
 use super::faults::{
     Failure, Fault, FaultKind, FaultTime, ListingFault, NetworkFaults, RequestFault, Target,
+    breaks_now,
 };
 use super::{LULL, Plan, items};
 use crate::rng::Draw;
@@ -120,27 +121,40 @@ pub(crate) fn key_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     (0..rng.one_of(&[3, 6, 12])).map(|_| draw_one(rng)).collect()
 }
 
-/// Draws repairs of run-once keys. Many come while a process is paused for longer than its lease.
+/// Draws repairs of run-once keys. Many follow a long pause or a break, so that a run's success may
+/// arrive late.
 pub(crate) fn repairs(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     let Some(once) = plan.once.filter(|once| once.has_operators) else { return Vec::new() };
     let mut faults = Vec::new();
-    for _ in 0..rng.one_of(&[0, 2, 6]) {
-        let mut at = if rng.chance(10) { Duration::ZERO } else { rng.up_to(plan.length) };
-        if !at.is_zero() && rng.chance(50) {
-            let length = rng.between(plan.ttl * 2, plan.ttl * 3);
-            let kind = FaultKind::Pause { process: rng.below(plan.processes.len()), length };
-            faults.push(Fault { time: FaultTime::At(at), kind });
-            at += rng.between(plan.ttl, length);
+    let mut add = |at: Duration, kind| {
+        faults.push(Fault { time: FaultTime::At(at.min(plan.length)), kind });
+    };
+    for _ in 0..rng.one_of(&[0, 3, 8]) {
+        let lock = plan.once_keys().start + rng.below(once.keys);
+        let mut process = rng.below(plan.processes.len());
+        let mut at = rng.up_to(plan.length);
+        match rng.below(10) {
+            0 => at = Duration::ZERO,
+            1..=3 => {
+                let length = rng.between(plan.ttl * 2, plan.ttl * 3);
+                add(at, FaultKind::Pause { process: rng.below(plan.processes.len()), length });
+                at += rng.between(plan.ttl, length);
+            }
+            4..=7 => {
+                // A key is usually done, so first give it a reason to run.
+                process = (0..plan.processes.len()).find(|it| breaks_now(*it)).unwrap_or(process);
+                add(at, FaultKind::Forget { process, lock });
+                at += rng.up_to(plan.ttl);
+                add(at, FaultKind::Break { process, lock, force: true });
+                at += rng.up_to(plan.round_trip() * 2);
+            }
+            _ => {}
         }
 
         let sets_cursor = once.period.is_some() && rng.chance(50);
-        let kind = FaultKind::Repair {
-            process: rng.below(plan.processes.len()),
-            lock: plan.once_keys().start + rng.below(once.keys),
-            cursor: sets_cursor.then(|| rng.one_of(&[0, 1, 3, 10])),
-            prompt: if rng.chance(30) { rng.up_to(plan.ttl) } else { Duration::ZERO },
-        };
-        faults.push(Fault { time: FaultTime::At(at.min(plan.length)), kind });
+        let cursor = sets_cursor.then(|| rng.one_of(&[0, 1, 3, 10]));
+        let prompt = if rng.chance(20) { rng.up_to(plan.ttl) } else { Duration::ZERO };
+        add(at, FaultKind::Repair { process, lock, cursor, prompt });
     }
     faults
 }
