@@ -17,6 +17,7 @@ mod once;
 mod primitives;
 mod python;
 mod queue;
+mod repair;
 mod steady;
 mod storage;
 
@@ -34,6 +35,7 @@ pub(crate) const AREAS: &[(&str, &[Mutant])] = &[
     ("leases", leases::MUTANTS),
     ("storage", storage::MUTANTS),
     ("once", once::MUTANTS),
+    ("repair", repair::MUTANTS),
     ("handoff", handoff::MUTANTS),
     ("queue", queue::MUTANTS),
     ("steady", steady::MUTANTS),

@@ -210,7 +210,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
         edits: &[insert(
             "crates/proto/src/protocol/once.rs",
-            "record.period = None;",
+            "// H75).\n    «record.period = None;»",
             "if let Some(done) = &current.done { record.cursor = done.cursor.clone(); }",
         )],
     },
