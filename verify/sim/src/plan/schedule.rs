@@ -121,8 +121,8 @@ pub(crate) fn key_faults(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     (0..rng.one_of(&[3, 6, 12])).map(|_| draw_one(rng)).collect()
 }
 
-/// Draws repairs of run-once keys. Many follow a long pause or a break, so that a run's success may
-/// arrive late.
+/// Draws repairs of run-once keys. Many follow a long pause, an outage or a break, so that a run's
+/// success may arrive late.
 pub(crate) fn repairs(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     let Some(once) = plan.once.filter(|once| once.has_operators) else { return Vec::new() };
     let mut faults = Vec::new();
@@ -135,12 +135,22 @@ pub(crate) fn repairs(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
         let mut at = rng.up_to(plan.length);
         match rng.below(10) {
             0 => at = Duration::ZERO,
-            1..=3 => {
+            1 => {
                 let length = rng.between(plan.ttl * 2, plan.ttl * 3);
                 add(at, FaultKind::Pause { process: rng.below(plan.processes.len()), length });
                 at += rng.between(plan.ttl, length);
             }
-            4..=7 => {
+            2..=4 => {
+                // While no write gets through, a run can expire without being taken over. The
+                // store's clock shows that only after its margin.
+                at /= 2;
+                let length = plan.ttl + Duration::from_secs(12);
+                let target = Target::WritesOf(plan.name_of(lock));
+                let network_faults = NetworkFaults::Storm(100);
+                add(at, FaultKind::Targeted { process: None, target, length, network_faults });
+                at += length - rng.up_to(plan.round_trip()).min(length);
+            }
+            5..=8 => {
                 // A key is usually done, so first give it a reason to run.
                 process = (0..plan.processes.len()).find(|it| breaks_now(*it)).unwrap_or(process);
                 add(at, FaultKind::Forget { process, lock });
