@@ -10,7 +10,7 @@ use proto::types::text::{operand, quoted};
 use crate::inspect::{Kind, LockInfo, LockState};
 use crate::once::CursorChange;
 use crate::repair::found::{CONCURRENCY, Found};
-use crate::repair::name::Name;
+use crate::repair::name::{Name, plan_of};
 use crate::repair::plan::{Plan, has_never_run};
 use crate::store::Store;
 
@@ -136,7 +136,7 @@ impl Repair {
             check_record(&self.store, &names, info)?;
         }
 
-        let cursor = self.check_cursor(first, &mut found)?;
+        let cursor = self.check_cursor(first, &mut found).await?;
         if !found.unmatched.is_empty() {
             return Err(self.no_records(&found.unmatched).await);
         }
@@ -156,7 +156,7 @@ impl Repair {
 
     /// Returns the job whose cursor changes, and the change. Adds that job to `found` if it has no
     /// record yet.
-    fn check_cursor(
+    async fn check_cursor(
         &self,
         first: &Name,
         found: &mut Found,
@@ -175,7 +175,7 @@ impl Repair {
         found.unmatched.retain(|position| *position != 0);
         found.records.entry(resolved.name.clone()).or_insert_with(|| LockInfo::clone(resolved));
         let job = &found.records[&resolved.name];
-        if !may_be_job(job) {
+        if !may_be_job(&self.store, job).await? {
             return Err(not_a_job());
         }
         let change = match text {
@@ -235,10 +235,28 @@ impl Repair {
     }
 }
 
-/// Whether the record may be a scheduled job's. A job that is new or forgotten has no period.
-fn may_be_job(info: &LockInfo) -> bool {
-    info.kind.is_none_or(|kind| kind.accepts(Kind::Once))
-        && (info.period.is_some() || info.cursor.is_some() || info.token_to_forget().is_none())
+/// Whether the record may be a scheduled job's.
+async fn may_be_job(store: &Store, info: &LockInfo) -> Result<bool> {
+    if info.period.is_some() || info.cursor.is_some() {
+        return Ok(true);
+    }
+    if info.kind.is_some_and(|kind| !kind.accepts(Kind::Once)) || info.token_to_forget().is_some() {
+        return Ok(false);
+    }
+
+    // A job that is new or forgotten has no period, so only the names around it can rule it out.
+    if let Some((folder, _)) = info.name.rsplit_once('/')
+        && plan_of(store, folder).await?.is_some()
+    {
+        return Ok(false);
+    }
+    if !has_never_run(info) {
+        return Ok(true);
+    }
+    match store.listing(format!("{}/", info.name)).names().try_next().await {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(true),
+        below => Ok(below?.is_none()),
+    }
 }
 
 /// Fails if this record makes it unsafe to forget anything.

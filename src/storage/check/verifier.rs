@@ -355,7 +355,10 @@ impl Verifier {
         }
 
         let _guard = self.check_mutex.lock().await;
-        Box::pin(self.consult_cache(transport, transport.optional_request_timeout())).await;
+        // Without this test, every task that waited for a short check would read the cache in turn.
+        if !self.results.lock().has_passed_basic_check() {
+            Box::pin(self.consult_cache(transport, transport.optional_request_timeout())).await;
+        }
         if self.results.lock().has_passed_basic_check() {
             return Ok(());
         }

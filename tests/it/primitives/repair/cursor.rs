@@ -154,8 +154,11 @@ async fn first_name_must_be_a_scheduled_job() {
     succeed(&store.once("done")).await;
     fail(&store, &store.once("failed"), "").await;
     drop(store.rwlock("table").writer().acquire().await.expect("acquires"));
+    run_batch(&store, "batch", &["forgotten"], &[]).await;
+    carry_out(store.forget(["batch/forgotten"])).await.expect("forgets");
 
-    for name in ["batch", "batch/a", "load/", "done", "failed", "table"] {
+    let items = ["batch/a", "batch/forgotten", "batch/absent"];
+    for name in items.into_iter().chain(["batch", "load/", "load", "done", "failed", "table"]) {
         for repair in [store.forget([name]).cursor("1"), store.forget([name]).clear_cursor()] {
             assert_eq!(refusal(repair).await, ErrorKind::InvalidOptions, "{name}");
         }

@@ -11,8 +11,8 @@ use object_store::ObjectStoreExt;
 use serde_json::json;
 
 use super::{
-    Paused, carry_out, daily, fail, inspect, process, refusal, round_trips, run_batch, start,
-    state, store, succeed, world,
+    MINUTE, Paused, ROUND_TRIP, carry_out, daily, fail, inspect, process, refusal, round_trips,
+    run_batch, start, state, store, succeed, world,
 };
 
 /// Returns the kept output of the last failure of `name`.
@@ -91,7 +91,7 @@ async fn jobs_are_forgotten_last_and_after_the_jobs_that_they_call() {
     let outer = start(&daily(&store, "a")).await;
     succeed(&daily(&store, "load/b")).await;
     succeed(&store.once("step")).await;
-    world.clock.pass(super::MINUTE).await;
+    world.clock.pass(MINUTE).await;
     outer.finish(&()).await.expect("records");
     let written = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&written);
@@ -219,7 +219,7 @@ async fn night_with_60_jobs_is_forgotten_in_20_round_trips() {
     }
     fail(&store, &daily(&store, "load/60"), "no such table").await;
     run_batch(&store, "sales", &["monday", "tuesday"], &[]).await;
-    world.clock.pass(super::MINUTE).await;
+    world.clock.pass(MINUTE).await;
     succeed(&daily(&store, "nightly")).await;
 
     let round_trips = round_trips(&world, async |store| {
@@ -231,4 +231,26 @@ async fn night_with_60_jobs_is_forgotten_in_20_round_trips() {
     let round_trips = round_trips.await;
     println!("{round_trips} round trips");
     assert!(round_trips <= 20, "{round_trips} round trips");
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_share_one_check_of_a_store_that_has_no_cached_pass() {
+    let mut times = Vec::new();
+    for jobs in [1, 60] {
+        let world = world();
+        let store = store(&world).await;
+        for table in 0..jobs {
+            succeed(&daily(&store, &format!("load/{table}"))).await;
+        }
+        world.bucket.answer_after(&world.clock, ROUND_TRIP);
+        let builder = world.builder().check_preconditions(true).simulate_bucket();
+        let operator = builder.open().await.expect("opens");
+
+        let (forgotten, time) = world.clock.timed(carry_out(operator.forget(["load/"]))).await;
+
+        forgotten.expect("forgets");
+        times.push(time);
+    }
+    println!("{times:?}");
+    assert!(times[1] <= times[0] + ROUND_TRIP, "{times:?}");
 }

@@ -6,7 +6,7 @@ use leaselock::{Break, ErrorKind, Store};
 use leaselock_test_support::bucket::Line;
 
 use super::{
-    MINUTE, Paused, carry_out, daily, fail, inspect, process, refusal, start, state, store,
+    DAY, MINUTE, Paused, carry_out, daily, fail, inspect, process, refusal, start, state, store,
     succeed, world,
 };
 
@@ -57,16 +57,20 @@ async fn paused_run_that_was_taken_over_cannot_publish_after_a_repair() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn paused_job_cannot_succeed_in_the_period_that_a_repair_has_restarted() {
-    let world = world();
-    let paused = Paused::start(&world, |store| daily(store, "job")).await;
-    let store = store(&world).await;
+async fn paused_job_cannot_publish_after_a_repair() {
+    for has_failed_since in [false, true] {
+        let world = world();
+        let paused = Paused::start(&world, |store| daily(store, "job")).await;
+        let store = store(&world).await;
 
-    carry_out(store.forget(["job"])).await.expect("forgets");
-    fail(&store, &daily(&store, "job"), "").await;
+        carry_out(store.forget(["job"])).await.expect("forgets");
+        if has_failed_since {
+            fail(&store, &daily(&store, "job"), "").await;
+        }
 
-    assert_eq!(paused.resume().await.expect_err("is rejected").kind(), ErrorKind::Lost);
-    assert_eq!(state(&store, "job").await, LockState::Failed);
+        assert_eq!(paused.resume().await.expect_err("is rejected").kind(), ErrorKind::Lost);
+        succeed(&daily(&store, "job")).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -112,6 +116,40 @@ async fn paused_payment_with_a_fingerprint_is_recorded_despite_a_repair() {
         paused.resume().await.expect("records");
         assert_done(&payment(&store)).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_scheduled_payment_is_recorded_despite_repeated_repairs() {
+    let payment = |store: &Store| daily(store, KEY).fingerprint("12.99");
+    for (repairs, has_failed_since) in [(1, false), (2, false), (1, true), (2, true)] {
+        let world = world();
+        let paused = Paused::start(&world, payment).await;
+        let store = store(&world).await;
+        if has_failed_since {
+            fail(&store, &payment(&store), "").await;
+        }
+
+        for _ in 0..repairs {
+            carry_out(store.forget(["pay/"])).await.expect("forgets");
+        }
+
+        paused.resume().await.expect("records");
+        assert_done(&payment(&store)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_erases_the_period_if_no_success_can_still_arrive() {
+    let world = world();
+    let store = store(&world).await;
+    let _crashed = Paused::start(&world, |store| daily(store, "job")).await;
+    succeed(&daily(&store, "job")).await;
+    world.clock.pass(DAY).await;
+    fail(&store, &daily(&store, "job"), "").await;
+
+    carry_out(store.forget(["job"])).await.expect("forgets");
+
+    assert_eq!(inspect(&store, "job").await.period, None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -49,6 +49,21 @@ async fn batch_has_the_last_eight_lines_of_three_failures() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn errors_of_one_line_do_not_crowd_out_a_longer_one() {
+    let world = world();
+    let store = store(&world).await;
+    run_batch(&store, "sales", &["d"], &["d"]).await;
+    for key in ["sales/a", "sales/b", "sales/c"] {
+        fail(&store, &store.once(key), "one line").await;
+    }
+
+    let view = store.show("sales").await.expect("reads");
+
+    let keys: Vec<_> = view.excerpts().iter().map(|excerpt| excerpt.key).collect();
+    assert_eq!(keys, ["sales/d"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn folder_has_its_steps_in_order_and_excerpts_of_open_failures() {
     let world = world();
     let store = store(&world).await;

@@ -25,6 +25,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[replace("crates/proto/src/protocol/once.rs", "!has_fingerprint", "true")],
     },
     Mutant {
+        name: "repair-erases-period-of-payment",
+        mistake: "a repair leaves a paused scheduled payment no period to succeed in",
+        caught_by: Rust(
+            "it",
+            "primitives::repair::paused::\
+             paused_scheduled_payment_is_recorded_despite_repeated_repairs",
+        ),
+        edits: &[replace("crates/proto/src/protocol/once.rs", "if «may_succeed_late» {", "false")],
+    },
+    Mutant {
         name: "every-reset-is-redo",
         mistake: "forgetting only the failed attempts rejects a paused payment's success",
         caught_by: Rust(
