@@ -255,6 +255,8 @@ const SOMETIMES_WITH_CURSORS: &[&str] = &[
     "cursors cleared",
     "keys repaired",
     "expired runs ended by a repair",
+    "periods kept by a repair",
+    "results with a fingerprint recorded after a repair",
     "results refused after a repair",
     "cursors received after a crash",
     "cursors received after missed periods",

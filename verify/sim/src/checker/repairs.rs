@@ -3,6 +3,7 @@
 //! - It ends a run only by removing an expired entry, and erases only a success that its plan saw.
 //! - It rejects the late success of every earlier run, unless that has a fingerprint (hazard H88).
 //!   A plain `forget` of failed attempts rejects none, which `once` checks.
+//! - It keeps the period of a run that has lost its entry, or no fingerprint could save that run.
 //! - The cursor that it sets is what the next run receives, whatever earlier runs still do.
 
 use proto::record::EndReason;
@@ -31,14 +32,40 @@ impl Checker {
             return;
         }
 
-        if write.before.is_some_and(|before| before.done.is_some()) && !order.has_seen_success {
+        let erases_result = write.before.is_some_and(|before| before.done.is_some());
+        if erases_result && !order.has_seen_success {
             self.violate(now, "a repair erases only a success that it has seen", what);
         }
-        self.locks[write.lock].work.repaired = Some(Repaired { at: now, entry: line.id });
+        let rejects_all = erases_result || order.cursor.is_some();
+        if !rejects_all && self.may_period_succeed_late(write) {
+            self.counts.add("periods kept by a repair");
+            if write.changes_period() {
+                self.violate(now, "a repair keeps a period whose success may still arrive", what);
+            }
+        }
+
+        let repaired = Repaired { at: now, entry: line.id, rejects_all };
+        self.locks[write.lock].work.repaired = Some(repaired);
         match order.cursor {
             Some(cursor) => self.note_set_cursor(write, cursor),
             None => self.counts.add("keys repaired"),
         }
+    }
+
+    /// Whether a run of the period that `write` found has lost its entry, and is still in the
+    /// history.
+    fn may_period_succeed_late(&self, write: &KeyWrite<'_>) -> bool {
+        let Some(before) = write.before.filter(|before| before.period.is_some()) else {
+            return false;
+        };
+        let work = &self.locks[write.lock].work;
+        before.history.iter().any(|hold| {
+            matches!(hold.ended, EndReason::Expired | EndReason::Broken)
+                && work
+                    .runs
+                    .get(&hold.id)
+                    .is_some_and(|run| Some(run.entered) > work.period_changed)
+        })
     }
 
     /// Checks that `write`, which records the success of `run`, doesn't undo a repair.
@@ -53,7 +80,7 @@ impl Checker {
         if run.entered > repaired.at || write.after.history_entry(repaired.entry).is_none() {
             return;
         }
-        if self.has_fingerprints {
+        if self.has_fingerprints && !repaired.rejects_all {
             return self.counts.add("results with a fingerprint recorded after a repair");
         }
         self.violate(now, "a repair rejects the late success of an earlier run", || {

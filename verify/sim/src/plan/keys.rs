@@ -50,7 +50,7 @@ impl Plan {
 
     /// Whether the work of each key has a fingerprint, as a payment would.
     pub(crate) fn has_fingerprints(&self) -> bool {
-        self.once.is_some_and(|once| once.period.is_none()) && self.seed.is_multiple_of(3)
+        self.once.is_some() && self.seed.is_multiple_of(3)
     }
 
     /// Devotes the run to one scheduled job. Its attempts often fail, and its periods are long

@@ -46,6 +46,9 @@ pub(crate) struct Repaired {
     pub(crate) at: Time,
     /// The id of the history entry that it added.
     pub(crate) entry: HolderId,
+    /// Whether it also rejects a late success with a fingerprint, because it has erased a result or
+    /// set the cursor.
+    pub(crate) rejects_all: bool,
 }
 
 /// A scheduled job's incremental load. A cursor is the number of a row, or 0 for none.
