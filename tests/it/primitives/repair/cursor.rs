@@ -96,6 +96,23 @@ async fn first_cursor_can_be_set_before_the_first_run_but_only_alone() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn lock_that_loses_its_create_to_a_first_cursor_is_not_busy() {
+    let world = world();
+    let (caller, connection) = process(&world).await;
+    let lock = caller.lock(JOB);
+    connection.hold_puts();
+
+    let set_cursor = async {
+        connection.wait_for_held(1).await;
+        set(&store(&world).await, "500").await;
+        connection.release_puts();
+    };
+    let (acquired, ()) = tokio::join!(lock.try_acquire(), set_cursor);
+
+    drop(acquired.expect("nobody has held it"));
+}
+
 /// A create with a history wouldn't be recognised as late (hazard H65).
 #[tokio::test(start_paused = true)]
 async fn delayed_first_cursor_does_not_lower_the_tokens_of_a_pruned_job() {
@@ -137,8 +154,11 @@ async fn first_name_must_be_a_scheduled_job() {
     succeed(&store.once("done")).await;
     fail(&store, &store.once("failed"), "").await;
     drop(store.rwlock("table").writer().acquire().await.expect("acquires"));
+    run_batch(&store, "batch", &["forgotten"], &[]).await;
+    carry_out(store.forget(["batch/forgotten"])).await.expect("forgets");
 
-    for name in ["batch", "batch/a", "load/", "done", "failed", "table"] {
+    let items = ["batch/a", "batch/forgotten", "batch/absent"];
+    for name in items.into_iter().chain(["batch", "load/", "load", "done", "failed", "table"]) {
         for repair in [store.forget([name]).cursor("1"), store.forget([name]).clear_cursor()] {
             assert_eq!(refusal(repair).await, ErrorKind::InvalidOptions, "{name}");
         }
