@@ -1,94 +1,119 @@
-//! A resource pool: jobs share a few test databases, and each job takes whichever one is free.
+//! A pool of permits, each of which is a plain lock. Here, jobs share a few test databases.
 //!
-//! A semaphore would limit the number of jobs, but wouldn't tell a job *which* database to use. So
-//! each member of the pool has its own lock instead.
+//! Unlike a semaphore, a pool tells a job *which* permit it has, and spreads its writes over many
+//! records, so it can serve a busy service. Create one pool per process, and share it between
+//! tasks. Every process must use the same names.
+//!
+//! The timeout works like a lock's: once it has passed, no new try starts, but a try in flight
+//! finishes. A short timeout leaves time for only a few tries, so a call can be refused while some
+//! permits are free.
 //!
 //! Run with `cargo run --example pool`.
 
-use std::collections::HashSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use leaselock::{Error, ErrorKind, LockGuard, Result, Store};
-use tokio::{sync::Mutex, task::JoinSet};
+use leaselock::{Error, ErrorKind, Lock, LockGuard, Result, Store};
+use tokio::task::JoinSet;
 
-const DATABASES: [&str; 3] = ["test-db/a", "test-db/b", "test-db/c"];
-const PATIENCE: Duration = Duration::from_secs(30);
-/// The delay between rounds. Each round reads every member's record, so use seconds if your bucket
-/// is billed per request.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The timeout of one try. With zero, a try would keep retrying a failing store, whatever the
+/// pool's timeout.
+const ONE_TRY: Duration = Duration::from_millis(1);
+/// The average delay between rounds. Each round of a full pool reads every permit's record.
+const PAUSE: Duration = Duration::from_millis(500);
 
-/// Acquires whichever of `names` is free. Use [`LockGuard::name`] to find out which.
-///
-/// After `limit`, fails with the most recent error: `Busy` if the pool is full, or `Unavailable` if
-/// the store is down.
-async fn acquire_any(store: &Store, names: &[&str], limit: Duration) -> Result<LockGuard> {
-    let mut members: Vec<_> = names.iter().map(|name| store.lock(*name)).collect();
-    let mut refusal = Error::new(ErrorKind::Unavailable, "no member of the pool answered in time");
-    let search = async {
-        loop {
-            // Shuffle, so that callers that start together don't all race for the first member.
-            members.sort_by_cached_key(|_| store.random().to_bits());
-            for member in &members {
-                // This also takes over from a crashed holder once its lease has expired.
-                match member.try_acquire().await {
-                    // Retry transient errors too, since an outage may end before the timeout.
-                    Err(error) if error.kind() == ErrorKind::Busy || error.is_transient() => {
-                        refusal = error;
-                    }
-                    outcome => return outcome,
-                }
-            }
-            // Jitter keeps waiters from retrying in lockstep. They're served in no particular
-            // order.
-            store.sleep(PAUSE.mul_f64(0.5 + store.random())).await?;
-        }
-    };
-    // Race the search against a timer, so that the timeout holds even if a request hangs. If the
-    // dropped search had just acquired a member, that lease is released in the background, or
-    // expires if the program exits first.
-    tokio::select! {
-        outcome = search => return outcome,
-        slept = store.sleep(limit) => slept?,
-    }
-    Err(refusal)
+pub(crate) struct Pool {
+    store: Store,
+    locks: Vec<Lock>,
+    /// The indices of the permits that this process has released and not tried since, latest last.
+    released: Mutex<Vec<usize>>,
 }
 
-/// Uses one database briefly. `in_use` exists only to prove that no other job is using it too.
-async fn run_job(job: u32, store: Store, in_use: Arc<Mutex<HashSet<String>>>) -> Result<()> {
-    let guard = acquire_any(&store, &DATABASES, PATIENCE).await?;
-    let database = guard.name();
-    assert!(in_use.lock().await.insert(database.to_owned()), "two jobs use {database}");
-    println!("job {job} uses {database}");
-    // `run` stops the work if the lease is lost, since another job could then get this database.
-    guard.run(store.sleep(Duration::from_millis(50))).await??;
-    in_use.lock().await.remove(database);
-    guard.release().await?;
-    Ok(())
+impl Pool {
+    pub(crate) fn new(store: &Store, locks: impl IntoIterator<Item = Lock>) -> Result<Self> {
+        let locks = Vec::from_iter(locks);
+        if locks.is_empty() {
+            return Err(Error::new(ErrorKind::InvalidOptions, "a pool needs at least one lock"));
+        }
+        Ok(Self { store: store.clone(), locks, released: Mutex::default() })
+    }
+
+    /// Runs `work` under any free permit, as [`Lock::with`] does. [`LockGuard::name`] says which.
+    ///
+    /// # Errors
+    /// After `timeout`, fails with the last try's error: `Busy` if that permit was busy, or
+    /// `Unavailable`. If the lease is lost, cancels the work and fails with `Lost`.
+    ///
+    /// # Cancel safety
+    /// Dropping the future releases the permit in the background.
+    pub(crate) async fn with<T, E: From<Error>>(
+        &self,
+        timeout: Duration,
+        work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let (index, guard) = self.acquire(timeout).await?;
+        let outcome = guard.with(work).await;
+        self.released().push(index);
+        outcome
+    }
+
+    async fn acquire(&self, timeout: Duration) -> Result<(usize, LockGuard)> {
+        let now = || self.store.clock().now().boot;
+        let began = now();
+        let time_left = || timeout.saturating_sub(now().since(began));
+        loop {
+            for index in self.start_round() {
+                self.released().retain(|released| *released != index);
+                // This also takes over from a crashed holder once its lease has expired.
+                let error = match self.locks[index].acquire_timeout(ONE_TRY).await {
+                    Ok(guard) => return Ok((index, guard)),
+                    Err(error) => error,
+                };
+                let is_refusal = error.kind() == ErrorKind::Busy || error.is_transient();
+                if !is_refusal || time_left().is_zero() {
+                    return Err(error);
+                }
+            }
+            // Jitter keeps waiters from retrying in lockstep.
+            let pause = PAUSE.mul_f64(0.5 + self.store.random());
+            self.store.sleep(pause.min(time_left())).await?;
+        }
+    }
+
+    /// Returns our last permit, then the others in random order.
+    ///
+    /// The last permit is probably still free, and acquiring it again needs no read. We take it out
+    /// of `released`, so a concurrent call starts with the one before it.
+    fn start_round(&self) -> Vec<usize> {
+        let last = self.released().pop();
+        let mut order = Vec::from_iter(0..self.locks.len());
+        order.sort_by_cached_key(|index| (Some(*index) != last, self.store.random().to_bits()));
+        order
+    }
+
+    fn released(&self) -> MutexGuard<'_, Vec<usize>> {
+        self.released.lock().expect("nothing panics under this mutex")
+    }
+}
+
+async fn run_job(job: u32, pool: Arc<Pool>, store: Store) -> Result<()> {
+    pool.with(Duration::from_secs(30), async move |guard| {
+        println!("job {job} uses {}", guard.name());
+        store.sleep(Duration::from_millis(50)).await
+    })
+    .await
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let store = leaselock::open("memory:///").await?;
+    let databases = ["test-db/a", "test-db/b", "test-db/c"].map(|name| store.lock(name));
+    let pool = Arc::new(Pool::new(&store, databases)?);
 
-    let in_use = Arc::default();
     let mut jobs: JoinSet<_> =
-        (0..8).map(|job| run_job(job, store.clone(), Arc::clone(&in_use))).collect();
+        (0..8).map(|job| run_job(job, Arc::clone(&pool), store.clone())).collect();
     while let Some(outcome) = jobs.join_next().await {
         outcome??;
     }
-
-    let everything = store.lock_all(DATABASES).acquire().await?;
-    let refused = acquire_any(&store, &DATABASES, 20 * PAUSE).await.err().map(|error| error.kind());
-    assert_eq!(refused, Some(ErrorKind::Busy), "a full pool must time out");
-    println!("the full pool timed out");
-    everything.release().await?;
-
-    // Simulate a crash by detaching the lease, so that nothing renews or releases it.
-    let doomed = store.lock(DATABASES[0]).ttl(Duration::from_secs(3)).auto_renew(false);
-    doomed.acquire().await?.detach().await?;
-    let guard = acquire_any(&store, &DATABASES[..1], PATIENCE).await?;
-    println!("{} is back after its holder crashed", guard.name());
-    guard.release().await?;
     Ok(())
 }

@@ -37,6 +37,7 @@ mod padding;
 mod periods;
 mod plain_holds;
 mod polling;
+mod pool;
 mod previous_writer;
 mod prune;
 mod queue_rwlock_semaphore;
