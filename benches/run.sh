@@ -22,12 +22,14 @@
 #   benches/run.sh speed --baseline COMMIT
 #                                     compare with the library from another commit (`crowds` supports this too)
 #   benches/run.sh batches --help     measure batches in all four interfaces, and compare with GNU parallel
+#   benches/run.sh pool --help        compare a semaphore with a pool of plain locks in a busy service
 #   benches/run.sh node               compare the Node.js package with its peers; see benches/node/run.sh for options
 #
 # Needs Rust (rustup), Python 3 with venv, and npm. When run as root on Debian, it installs everything else.
 set -euo pipefail
 [[ ${1-} != node ]] || exec "$(dirname "$0")/node/run.sh" "${@:2}"
 [[ ${1-} != batches ]] || exec "$(dirname "$0")/batches/run.sh" "${@:2}"
+[[ ${1-} != pool ]] || exec "$(dirname "$0")/pool/run.sh" "${@:2}"
 cd "$(dirname "$0")/.."
 [[ ${1-} != crowds && ${1-} != speed ]] || exec benches/crowds/run.sh "$@"
 
