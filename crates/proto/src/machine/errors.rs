@@ -12,7 +12,10 @@ use crate::types::text::operand;
 /// transient, because the record may be quiet on the next attempt.
 pub fn too_many_conflicts(name: &str) -> Error {
     let message = format!("other processes kept changing the record of {name:?}");
-    Error::new(ErrorKind::Unavailable, message)
+    Error::new(ErrorKind::Unavailable, message).with_hint(
+        "try again; a semaphore or a read lock suits about one call a second in total, so for \
+         more, use a pool of plain locks: docs/tools/more-locks.md#pools",
+    )
 }
 
 /// The error when acquiring `name` took longer than the caller's `max_hold`.
@@ -76,4 +79,18 @@ pub(crate) fn queue_failed(name: &str, error: &Error) -> Error {
 pub fn unreadable(name: &str, error: RecordError) -> Error {
     let message = format!("the record of {name:?} cannot be parsed; it is left untouched");
     Error::new(ErrorKind::UnreadableRecord, message).with_hint(error.hint(name)).caused_by(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn too_many_conflicts_is_transient_and_points_to_the_pool() {
+        let error = too_many_conflicts("licences");
+        assert_eq!(error.kind(), ErrorKind::Unavailable);
+        assert!(error.is_transient());
+        // `./test links` checks that the page has this section.
+        assert!(error.hint().is_some_and(|hint| hint.contains("docs/tools/more-locks.md#pools")));
+    }
 }
