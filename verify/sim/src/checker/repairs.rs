@@ -15,6 +15,12 @@ use super::once::KeyWrite;
 use crate::clock::Time;
 
 impl Checker {
+    /// Whether a call that raced with `forget` has had an entry in `lock` without a period. Such a
+    /// record looks like an unscheduled key's, so a repair may refuse to set its cursor.
+    pub(crate) fn has_looked_unscheduled(&self, lock: usize) -> bool {
+        self.locks[lock].work.runs.values().any(|run| run.facts.period.is_none())
+    }
+
     /// Checks `write` if it's part of a repair, and notes what it has changed.
     pub(super) fn judge_repair(&mut self, now: Time, write: &KeyWrite<'_>) {
         let what = || format!("p{}", write.process);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leaselock::{Result, Store};
+use leaselock::{ErrorKind, Result, Store};
 
 use crate::checker::RepairOrder;
 use crate::process::SimClock;
@@ -33,7 +33,10 @@ pub(crate) async fn repair(
     }
     .await;
 
-    if let Err(error) = result {
-        lock(&clock.world).judge_error(clock.process, "a repair", error.kind());
+    let Err(error) = result else { return };
+    let mut world = lock(&clock.world);
+    let may_be_refused = cursor.is_some() && world.checker.has_looked_unscheduled(which);
+    if !(may_be_refused && error.kind() == ErrorKind::InvalidOptions) {
+        world.judge_error(clock.process, "a repair", error.kind());
     }
 }
