@@ -13,7 +13,8 @@ if [[ " $*" != *" --command"* ]]; then
     cargo build -q --release -p leaselock-test-support --bin batch-call
     python3 -m venv target/benches/venv
     target/benches/venv/bin/pip install -q --upgrade --target target/benches/python ./python
-    node/check.sh --build
+    cargo build -q --release -p leaselock-node
+    LEASELOCK_ADDON=$PWD/target/release/libleaselock_node.so node/check.sh --build
   )
   builds=(--command "$root/target/release/leaselock" --rust "$root/target/release/batch-call")
   builds+=(--python "$root/target/benches/python" --node "$root/node")
