@@ -88,7 +88,6 @@ const SOMETIMES: &[&str] = &[
     "results recorded after a hold without work",
     "results forgotten",
     "keys repaired",
-    "results refused after a repair",
     "runs cancelled by a loss",
     "runs released unused",
     "attempts gone wrong: failed",

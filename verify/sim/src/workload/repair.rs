@@ -35,7 +35,11 @@ pub(crate) async fn repair(
 
     let Err(error) = result else { return };
     let mut world = lock(&clock.world);
-    let may_be_refused = cursor.is_some() && world.checker.has_looked_unscheduled(which);
+    // Until its first run, a job with another key below its name looks like a folder.
+    let folder = format!("{}/", world.plan.name_of(which));
+    let is_folder = world.plan.once_keys().any(|key| world.plan.name_of(key).starts_with(&folder));
+    let may_be_refused =
+        cursor.is_some() && (is_folder || world.checker.has_looked_unscheduled(which));
     if !(may_be_refused && error.kind() == ErrorKind::InvalidOptions) {
         world.judge_error(clock.process, "a repair", error.kind());
     }
