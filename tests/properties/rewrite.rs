@@ -180,7 +180,7 @@ fn results_of_all_operations(current: &Record) -> Vec<(&'static str, Record)> {
             result: StoredResult::Value(payload()),
             fingerprint: Some("f".repeat(64)),
             retention: Some(Duration::from_secs(1)),
-            cursor: NewCursor::new(&"c".repeat(MAX_CURSOR), entry.token).ok(),
+            cursor: NewCursor::new(&"c".repeat(MAX_CURSOR), entry.token).expect("fits"),
         };
         let decisions = [
             ("renew", renew(current, own, all, wall)),
