@@ -127,7 +127,7 @@ await_emulators() {
     emulators_job=
     eval "$(localstack/env.sh)"
     # Makes the Python and Node.js tests fail, rather than skip, if a store or program is missing. Never set `CI` for
-    # this: Cargo would turn incremental compilation off, and build our crates again.
+    # this: Cargo reads that too, and may build our crates again.
     export LEASELOCK_TEST_NO_SKIPS=1
 }
 
