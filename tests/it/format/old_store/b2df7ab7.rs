@@ -75,7 +75,7 @@ async fn status_shows_the_lock_that_a_job_waits_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn batch_trusts_its_summaries_and_runs_only_its_failed_item() {
+async fn batch_is_reread_once_and_runs_only_its_failed_item() {
     let (world, store) = open_with(&OLD).await;
     let requested = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&requested);
@@ -93,9 +93,13 @@ async fn batch_trusts_its_summaries_and_runs_only_its_failed_item() {
 
     assert_eq!(ran.take(), [("7".to_owned(), 3)]);
     assert_eq!((report.done, report.ran_here), (20, 1));
-    let requested = requested.lock().expect("is not poisoned");
-    let was_read = |item: &&String| requested.contains(&format!("import/{item}.lock"));
-    // Item 7 failed again after the survey, which outdated the summaries of its neighbours too.
-    let read: Vec<_> = items.iter().filter(was_read).collect();
-    assert_eq!(read, ["1", "3", "4", "5", "6", "7", "14", "18"]);
+    let take_items_read = || {
+        let requested = std::mem::take(&mut *requested.lock().expect("is not poisoned"));
+        items.iter().filter(|item| requested.contains(&format!("import/{item}.lock"))).count()
+    };
+    // Its summaries may hide a holder, so they count as absent.
+    assert_eq!(take_items_read(), 20);
+
+    assert_eq!(store.each("import").run(&items, work).await.expect("runs").ran_here, 0);
+    assert_eq!(take_items_read(), 0);
 }

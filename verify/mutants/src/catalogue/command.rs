@@ -112,7 +112,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
                 "printer.stdout_failure().wait().await",
                 "pending::<&u8>().await",
             ),
-            replace("cli/src/commands/each/worker.rs", "self.display.has_stdout_failed()", "false"),
+            replace(
+                "cli/src/commands/each/item_loop.rs",
+                "self.display.has_stdout_failed()",
+                "false",
+            ),
         ],
     },
     Mutant {
@@ -123,7 +127,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "each::output::full_stdout_is_noticed_although_no_item_ends_its_line",
         ),
         edits: &[insert(
-            "cli/src/commands/each/worker.rs",
+            "cli/src/commands/each/item_loop.rs",
             "let was_signalled =",
             "if !marker.has_tags { return true; }",
         )],
