@@ -524,7 +524,7 @@ def test_login_that_is_encoded_twice_is_not_quoted(url, serve, home, export):
     (home / "printed").write_text(json.dumps(json.dumps({"SecretAccessKey": "HUSH"})))
     (home / ".aws/config").write_text("[default]\n" + PROCESS.format(home=home))
     export(GOOGLE_APPLICATION_CREDENTIALS=home / "printed")
-    with pytest.raises((leaselock.MissingCredentials, leaselock.InvalidUrl), match="the wrong type") as raised:
+    with pytest.raises((leaselock.MissingCredentials, leaselock.InvalidUrl), match="unexpected value") as raised:
         through(serve(amazon), url).lock("x").inspect()
     assert "HUSH" not in str(raised.value)
 
