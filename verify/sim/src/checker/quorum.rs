@@ -89,6 +89,7 @@ impl Checker {
         tracked.highest = tracked.highest.max(token);
         let acquisition = Acquisition {
             is_admitted: false,
+            has_returned: false,
             sent: now,
             applied: now,
             left: None,

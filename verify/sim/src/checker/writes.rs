@@ -204,6 +204,7 @@ impl Checker {
             token,
             ticket,
             is_admitted: lease.ticket.is_some(),
+            has_returned: again,
             handoff,
         };
         let was_sent_before_pruning = tracked.was_pruned && deleted.is_some_and(|at| sent < at);
@@ -253,7 +254,10 @@ impl Checker {
             }
             let has_failed =
                 self.guards.iter().any(|it| it.has_failed && it.lock == lock && it.id == id);
-            if has_failed && ended == Some(EndReason::Released) {
+            // The hold's failure was recorded when its entry first left, in the deleted record.
+            let has_returned =
+                self.locks[lock].acquisitions.get(&id).is_some_and(|it| it.has_returned);
+            if has_failed && !has_returned && ended == Some(EndReason::Released) {
                 self.violate(now, "a failed hold never counts as released", || id.to_string());
             }
             let proven = proven.or(is_abandoned.then_some(EndReason::Abandoned));

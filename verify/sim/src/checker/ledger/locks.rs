@@ -125,6 +125,8 @@ pub(crate) struct Acquisition {
     pub(crate) ticket: Option<HolderId>,
     /// Whether another process may have written the entry for a waiter, which finds out by polling.
     pub(crate) is_admitted: bool,
+    /// Whether a second copy of its create brought the entry back after the record was deleted.
+    pub(crate) has_returned: bool,
     /// When the lease was broken or its record deleted. From then on the holder is *excused*: it
     /// may wrongly believe that it still holds the lock.
     pub(crate) excused: Option<Time>,
