@@ -42,6 +42,7 @@ export class Pool {
    * @returns {Promise<T>}
    */
   async run(work, { timeoutMs = Infinity, signal } = {}) {
+    if (typeof timeoutMs !== "number" || !(timeoutMs >= 0)) throw new RangeError("timeoutMs must be 0 or more");
     const deadline = performance.now() + timeoutMs;
     let hasStarted = false;
     /** @param {Guard} guard */

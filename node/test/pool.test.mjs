@@ -98,6 +98,11 @@ test("an empty pool is refused", () => {
   assert.throws(() => new Pool([]), RangeError);
 });
 
+test("a timeout that isn't a number of 0 or more is refused", async (t) => {
+  const pool = poolOf(open(directory(t)), 1);
+  for (const timeoutMs of [NaN, -1, "100", null]) await assert.rejects(pool.run(never, { timeoutMs }), RangeError);
+});
+
 test("the permit of a killed holder returns", async (t) => {
   const url = directory(t);
   const options = { cwd: import.meta.dirname, stdio: ["pipe", "pipe", "inherit"] };

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 
-use crate::each::call::{Call, Pending, TaskResult};
+use crate::each::call::{Call, InFlight, TaskResult};
 use crate::each::items::Index;
 use crate::each::scheduler::Task;
 use crate::once::Run;
@@ -39,13 +39,13 @@ impl EarlyClaim {
             let is_wanted = asked.try_recv().is_ok();
             let turn = call.schedule(|it, now| it.on_work_succeeded(index, is_wanted, now.boot));
             let Some(turn) = turn else { return };
-            let pending = Pending::new(&call, Task::Try(turn));
-            call.settings.store.spawn(offer(Arc::clone(&call), pending, asked));
+            let task = InFlight::new(&call, Task::Try(turn));
+            call.settings.store.spawn(offer(Arc::clone(&call), task, asked));
         });
         Self { ask }
     }
 
-    /// Returns the outcome of the try, or `None` if there was none or its claim has been released.
+    /// Returns the result of the try, or `None` if there was none or its claim has been released.
     /// The success must have been stored.
     pub(super) async fn take(self) -> Option<TaskResult> {
         let (reply_to, reply) = oneshot::channel();
@@ -54,14 +54,14 @@ impl EarlyClaim {
     }
 }
 
-/// Tries the item, and passes the outcome to the slot if it asks in time.
-async fn offer(call: Arc<Call>, pending: Pending, asked: oneshot::Receiver<Reply>) {
-    let outcome = pending.perform().await;
+/// Tries the item, and passes the result to the slot if it asks in time.
+async fn offer(call: Arc<Call>, task: InFlight, asked: oneshot::Receiver<Reply>) {
+    let result = task.perform().await;
 
     let max_hold = call.settings.options.max_hold.unwrap_or(Duration::MAX);
     // A shutdown ends this sleep too.
     let too_late = call.settings.store.sleep(LONGEST_WAIT.min(max_hold / MAX_HOLD_DIVISOR));
     if let Either::Right((Ok(reply_to), _)) = select(pin!(too_late), asked).await {
-        drop(reply_to.send(outcome));
+        drop(reply_to.send(result));
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
 use fastrand::Rng;
+use futures::channel::oneshot;
 use proto::record::Record;
 
 use super::*;
@@ -37,6 +38,8 @@ struct World {
     done: BTreeSet<Index>,
     /// The runs that were settled before they had reported.
     unreported: Vec<(Index, FencingToken)>,
+    reads: Vec<oneshot::Sender<Seen>>,
+    ran_here: usize,
     last_token: FencingToken,
     has_slot_left: bool,
     /// The interesting cases that have occurred.
@@ -61,6 +64,8 @@ impl World {
             slots: vec![Slot::Free; count],
             done: BTreeSet::new(),
             unreported: Vec::new(),
+            reads: Vec::new(),
+            ran_here: 0,
             last_token: FencingToken::new(1).unwrap(),
             has_slot_left: false,
             events: BTreeSet::new(),
@@ -73,7 +78,7 @@ impl World {
         self.now = ClockReading { boot: self.now.boot.plus(time), wall: self.now.wall.plus(time) };
         if self.rng.u8(..4) == 0 {
             // These reads fail.
-            self.scheduler.lookahead.unsent.clear();
+            self.reads.clear();
         }
         let is_settling = |slot: &Slot| matches!(slot, Slot::Settling { .. });
         if self.rng.u8(..50) == 0
@@ -92,7 +97,12 @@ impl World {
             Slot::Claimed(index, token) => self.hand_out(index, token, is_early_claim),
             Slot::Running(index, token) => self.end_run(index, token),
             Slot::Settling { index, is_success } => {
-                assert_eq!(self.scheduler.settle(index, self.now), is_success);
+                let is_abandoned =
+                    matches!(self.scheduler.running[&index].end, Some(RunEnd::Abandoned));
+                assert_eq!(self.scheduler.settle(index, None, self.now), is_success);
+                let is_requeued = self.scheduler.agenda.items().contains(&index);
+                assert_eq!(is_requeued, !is_success && !is_abandoned);
+                self.ran_here += usize::from(is_success);
                 self.done.extend(is_success.then_some(index));
                 Slot::Free
             }
@@ -101,6 +111,12 @@ impl World {
         if is_early_claim && matches!(self.slots[number], Slot::Free | Slot::Gone) {
             self.slots.swap_remove(number);
         }
+
+        for (index, reply_to) in std::mem::take(&mut self.scheduler.lookahead.unsent) {
+            self.events.insert("read ahead");
+            assert!(self.scheduler.agenda.items().contains(&index), "reads an item in use");
+            self.reads.push(reply_to);
+        }
     }
 
     fn poll(&mut self) -> Slot {
@@ -108,7 +124,7 @@ impl World {
             return self.leave("slot left");
         }
         let is_idle = self.slots.iter().all(|slot| matches!(slot, Slot::Free | Slot::Gone));
-        match self.scheduler.poll_task(self.now.boot, self.rng.f64()) {
+        match self.scheduler.next_task(self.now.boot, self.rng.f64()) {
             Poll::Pending => {
                 let is_paused = self.scheduler.pace.pause_left(self.now.boot).is_some();
                 assert!(is_paused || !is_idle, "nothing would wake this slot");
@@ -218,7 +234,7 @@ impl World {
             }
             _ => {
                 next = Slot::Claimed(index, token);
-                TryOutcome::Claimed(Attempt { token, number: 1, previous_ended_at: None })
+                TryOutcome::Claimed(RunStart { token, attempt: 1, previous_ended_at: None })
             }
         };
         self.scheduler.on_tried(turn, &outcome, self.now, self.rng.f64());
@@ -243,7 +259,7 @@ impl World {
             }
             1 => RunEnd::Unused,
             2 => RunEnd::Abandoned,
-            3 | 4 => RunEnd::Failed(Explanation::failed("exit 1"), None),
+            3 | 4 => RunEnd::Failed(Explanation::failed("exit 1")),
             _ => {
                 self.begin_success(index);
                 RunEnd::Succeeded(None)
@@ -286,6 +302,7 @@ impl World {
         places.extend(given_up.iter().map(|failure| failure.item.parse::<Index>().unwrap()));
 
         assert_eq!(self.scheduler.progress().done, self.done.len() + unsettled);
+        assert_eq!(self.scheduler.progress().ran_here, self.ran_here + unsettled);
         if self.scheduler.stage != Stage::Joining {
             places.sort_unstable();
             assert_eq!(places, Vec::from_iter(self.scheduler.items.indices()));
@@ -335,6 +352,7 @@ fn invariants_hold_however_tasks_and_runs_end() {
     }
 
     let expected = "cancelled task,complete end,early claim,error,halt,late report,open end,\
-                    read queue,reopened item,retried task,run alone,slot left,survey,unused claim";
+                    read ahead,read queue,reopened item,retried task,run alone,slot left,\
+                    survey,unused claim";
     assert_eq!(events, expected.split(',').collect());
 }
