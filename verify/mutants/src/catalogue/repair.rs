@@ -2,7 +2,7 @@
 
 use super::Mutant;
 use crate::check::Check::Rust;
-use crate::edit::{replace, skip};
+use crate::edit::replace;
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
@@ -73,9 +73,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "it",
             "primitives::repair::cursor::next_run_still_learns_of_a_failure_before_the_cursor_was_set",
         ),
-        edits: &[skip(
-            "crates/proto/src/protocol/once.rs",
-            "record.amend_history_entry(id, |hold| hold.is_run = false)",
+        edits: &[replace(
+            "crates/proto/src/record/document.rs",
+            "let is_run = «ended != EndReason::Forgotten»;",
+            "true",
         )],
     },
     Mutant {
