@@ -95,11 +95,13 @@ async fn batch_is_reread_once_and_runs_only_its_failed_item() {
     assert_eq!((report.done, report.ran_here), (20, 1));
     let take_items_read = || {
         let requested = std::mem::take(&mut *requested.lock().expect("is not poisoned"));
-        items.iter().filter(|item| requested.contains(&format!("import/{item}.lock"))).count()
+        let was_read = |item: &&String| requested.contains(&format!("import/{item}.lock"));
+        items.iter().filter(was_read).collect::<Vec<_>>()
     };
     // Its summaries may hide a holder, so they count as absent.
-    assert_eq!(take_items_read(), 20);
+    assert_eq!(take_items_read().len(), 20);
 
     assert_eq!(store.each("import").run(&items, work).await.expect("runs").ran_here, 0);
-    assert_eq!(take_items_read(), 0);
+    // Item 7 ran after the survey, which outdated the summary of its segment.
+    assert_eq!(take_items_read(), ["7", "14", "18"]);
 }
