@@ -54,13 +54,16 @@ pub(super) fn change_dates(
     response: &mut Response,
     share_of_lag: f64,
 ) {
+    // The library confirms a `Date` by the date of a probe, so both must come from our clock.
+    let target = percent_decode_str(&request.target).decode_utf8_lossy();
+    let is_probe = target.contains(".leaselock/time-");
     for (name, value) in &mut response.headers {
         if name.eq_ignore_ascii_case("date") {
             *value = http_date(dates.of_response(now(), response.status, share_of_lag));
         } else if name.eq_ignore_ascii_case("last-modified")
             && let Ok(written) = httpdate::parse_http_date(value)
         {
-            *value = http_date(dates.of_object(written));
+            *value = http_date(dates.of_object(if is_probe { now() } else { written }));
         }
     }
 
