@@ -1,5 +1,6 @@
 """Real signals, which arrive at more points than `test_cancel.py` can try. The points vary by Python version."""
 
+import contextvars
 import ctypes
 import gc
 import random
@@ -126,7 +127,8 @@ def assert_all_are_released(rounds):
 
 
 def test_signal_at_any_moment_of_a_block_leaves_no_lock(store):
-    rounds = play_rounds(store, Round.with_lock)
+    # A skipped block never ends, so in this context it would enclose the later tests.
+    rounds = contextvars.copy_context().run(play_rounds, store, Round.with_lock)
     if can_skip_block:
         rounds = [one for one in rounds if one.has_worked or one.was_interrupted_in_the_package()]
     assert_all_are_released(rounds)
