@@ -89,19 +89,20 @@ async fn batch_is_reread_once_and_runs_only_its_failed_item() {
         ran.borrow_mut().push((item.to_owned(), guard.attempt()));
         Ok::<_, Error>(())
     };
-    let report = store.each("import").run(&items, work).await.expect("runs");
-
-    assert_eq!(ran.take(), [("7".to_owned(), 3)]);
-    assert_eq!((report.done, report.ran_here), (20, 1));
     let take_items_read = || {
         let requested = std::mem::take(&mut *requested.lock().expect("is not poisoned"));
         let was_read = |item: &&String| requested.contains(&format!("import/{item}.lock"));
         items.iter().filter(was_read).collect::<Vec<_>>()
     };
-    // Its summaries may hide a holder, so they count as absent.
+
+    // Run nothing at first, because a new version of item 7 would move the segments at random.
+    let gave_up = store.each("import").max_attempts(2).run(&items, work).await;
+    assert_eq!(gave_up.expect_err("has no attempt left").kind(), ErrorKind::GaveUp);
+    // The old summaries may hide a holder, so they count as absent.
     assert_eq!(take_items_read().len(), 20);
 
-    assert_eq!(store.each("import").run(&items, work).await.expect("runs").ran_here, 0);
-    // Item 7 ran after the survey, which outdated the summary of its segment.
-    assert_eq!(take_items_read(), ["7", "14", "18"]);
+    let report = store.each("import").run(&items, work).await.expect("runs");
+    assert_eq!(ran.take(), [("7".to_owned(), 3)]);
+    assert_eq!((report.done, report.ran_here), (20, 1));
+    assert_eq!(take_items_read(), ["7"]);
 }
