@@ -95,10 +95,11 @@ async fn batch_is_reread_once_and_runs_only_its_failed_item() {
         items.iter().filter(was_read).collect::<Vec<_>>()
     };
 
-    // Run nothing at first, because a new version of item 7 would move the segments at random.
+    // This call gives up on item 7, and so changes no item. Summaries cover groups of records that
+    // are cut by their ETags, so a new ETag would make the next call's reads unpredictable.
     let gave_up = store.each("import").max_attempts(2).run(&items, work).await;
     assert_eq!(gave_up.expect_err("has no attempt left").kind(), ErrorKind::GaveUp);
-    // The old summaries may hide a holder, so they count as absent.
+    // That commit's summaries could call a held item done, so they're ignored and all are read.
     assert_eq!(take_items_read().len(), 20);
 
     let report = store.each("import").run(&items, work).await.expect("runs");

@@ -256,7 +256,7 @@ impl Shared {
                 (Some(upstream), Reply::Whole(response.bytes(method)))
             }
             Fault::StoreTime(time) => {
-                let is_probe = view.path.contains(".leaselock/time-");
+                let is_probe = view.is_time_probe();
                 for (name, value) in &mut response.headers {
                     let is_stamp = is_probe && name.eq_ignore_ascii_case("last-modified");
                     if is_stamp || name.eq_ignore_ascii_case("date") {

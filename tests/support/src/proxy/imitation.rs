@@ -11,7 +11,7 @@ use percent_encoding::percent_decode_str;
 
 use super::canned::coded_response;
 use super::http::{Request, Response, header, malformed};
-use super::{http_date, now};
+use super::{RequestView, http_date, now};
 use crate::bucket::{Dates, Keys};
 
 /// Azurite's account name, and the well-known key that Microsoft publishes for it.
@@ -51,19 +51,20 @@ pub(super) fn change_key(keys: Keys, request: &mut Request) -> io::Result<()> {
 pub(super) fn change_dates(
     dates: Dates,
     request: &Request,
+    view: &RequestView,
     response: &mut Response,
     share_of_lag: f64,
 ) {
-    // The library confirms a `Date` by the date of a probe, so both must come from our clock.
-    let target = percent_decode_str(&request.target).decode_utf8_lossy();
-    let is_probe = target.contains(".leaselock/time-");
     for (name, value) in &mut response.headers {
         if name.eq_ignore_ascii_case("date") {
             *value = http_date(dates.of_response(now(), response.status, share_of_lag));
         } else if name.eq_ignore_ascii_case("last-modified")
             && let Ok(written) = httpdate::parse_http_date(value)
         {
-            *value = http_date(dates.of_object(if is_probe { now() } else { written }));
+            // The library trusts a `Date` only as far as its time probe confirms it. A test may
+            // have shifted the proxy's clock but not the emulator's, so the proxy dates both.
+            let written = if view.is_time_probe() { now() } else { written };
+            *value = http_date(dates.of_object(written));
         }
     }
 

@@ -140,4 +140,9 @@ impl RequestView {
     pub fn is_get(&self) -> bool {
         matches!(self.method.as_str(), "GET" | "HEAD")
     }
+
+    /// Whether this is for the temporary object by whose date the library reads the store's clock.
+    pub(super) fn is_time_probe(&self) -> bool {
+        self.path.contains(".leaselock/time-")
+    }
 }

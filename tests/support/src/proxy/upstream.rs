@@ -41,7 +41,7 @@ impl Shared {
 
         if let Some(dates) = dates {
             let share_of_lag = (draw(0, view.seq) % 1000) as f64 / 1000.0;
-            imitation::change_dates(dates, &request, &mut response, share_of_lag);
+            imitation::change_dates(dates, &request, view, &mut response, share_of_lag);
         }
         Ok(response)
     }
