@@ -5,26 +5,25 @@
 
 use std::time::Duration;
 
-use proto::machine::too_many_conflicts;
-use proto::types::error::Result;
+use proto::types::error::{Error, Result};
 
 use crate::driver::outcome::AcquireOutcome;
 
 /// How long a call that doesn't wait keeps trying while it only loses races.
 pub(super) const CONTENTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Repeats `attempt` until it acquires the lock `name`, or sees it busy.
+/// Repeats `attempt` until it acquires the lock, or sees it busy.
 ///
 /// The attempts must not wait. A timed wait would get through slightly more often, but it would
 /// queue if the lock filled up, and the caller doesn't want to wait for holders.
 ///
 /// # Errors
-/// Fails with `Unavailable` once `timeout` completes. That cancels the attempt in progress, which
+/// Fails with `error` once `timeout` completes. That cancels the attempt in progress, which
 /// could take many more seconds for a distant caller.
 pub(super) async fn outlast<F: Future<Output = Result<AcquireOutcome>>>(
-    name: &str,
     attempt: impl Fn() -> F,
     timeout: impl Future<Output = Result<()>>,
+    error: impl FnOnce() -> Error,
 ) -> Result<AcquireOutcome> {
     let attempts = async {
         loop {
@@ -37,6 +36,6 @@ pub(super) async fn outlast<F: Future<Output = Result<AcquireOutcome>>>(
     tokio::select! {
         biased;
         outcome = attempts => outcome,
-        slept = timeout => slept.and(Err(too_many_conflicts(name))),
+        slept = timeout => slept.and(Err(error())),
     }
 }
