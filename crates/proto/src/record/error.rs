@@ -63,8 +63,8 @@ impl RecordError {
         } else {
             return format!(
                 "the record is damaged or is another tool's lock, and may be held; only when you \
-                 are sure that no holder is still working, replace the record with `leaselock \
-                 break --force {}`",
+                 are sure that no holder is still working, replace the record with a forced break, \
+                 from a library or with `leaselock break --force {}`",
                 operand(name)
             );
         };

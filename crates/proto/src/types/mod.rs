@@ -7,6 +7,7 @@ pub mod backoff;
 pub mod error;
 pub mod holder;
 pub mod rng;
+pub mod suggestion;
 pub mod text;
 pub mod time;
 pub mod token;

@@ -218,7 +218,7 @@ async fn batch_is_left_to_show_unless_a_scheduled_job_has_its_name() {
     let assert_refused = async |status: StatusQuery| {
         let error = status.read().await.expect_err("is a batch");
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);
-        assert!(error.hint().expect("has a hint").contains("`leaselock show job`"), "{error:#}");
+        assert!(error.hint().expect("has a hint").contains("\"job\" to `store.show`"), "{error:#}");
     };
     let failing = async |_: &str, _: &_| Err::<(), _>("bad");
     let error =
