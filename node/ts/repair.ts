@@ -23,7 +23,10 @@ export interface View extends Partial<LockInfo>, Partial<BatchInfo> {
 
 /** Options for `Store.forget`. */
 export interface RepairOptions extends Pick<ForgetOptions, "reason" | "by"> {
-  /** Changes nothing if there are more keys than this, in case a name is wrong. Applies to a dry run too. */
+  /**
+   * In case a name is wrong, the call changes nothing if it finds more than `maxKeys`. A job counts as one. The limit
+   * applies to a dry run too.
+   */
   maxKeys: number;
   /**
    * The cursor that the next run of the first name receives.
