@@ -85,7 +85,8 @@ def test_question_by_a_listener_or_the_library_does_not_repeat_a_payment(fake, f
         assert guard.is_held
         fake.lose_lease("job/a")
         assert has_asked.wait(PATIENCE)
-        fake.store.once("mail").run(int)
+        if form != "once_per":  # A broken job starts no key.
+            fake.store.once("mail").run(int)
         with pytest.raises(leaselock.Lost):
             guard.fence()
 

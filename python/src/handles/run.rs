@@ -132,6 +132,12 @@ impl RunHandle {
         }
     }
 
+    /// Returns the read that must succeed before the work starts a key or item, if one is needed.
+    fn check_before_step(&self) -> Option<Call> {
+        let read = self.read(Run::check_before_step)??;
+        Some(Call::none(async move { Ok(read.await?) }))
+    }
+
     fn mark(&self, has_failed: bool, reason: &Bound<'_, PyString>) {
         let reason = reason.to_string_lossy();
         self.read(|run| any_guard::mark(run.guard(), has_failed, &reason));

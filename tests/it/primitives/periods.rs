@@ -4,6 +4,7 @@
 mod blockers;
 mod cursor;
 mod hosts;
+mod lost;
 mod month;
 mod moved;
 mod status;

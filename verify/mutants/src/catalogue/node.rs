@@ -31,6 +31,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
         caught_by: Node("unfinished.test.mjs", "once: work that isHeld told to stop is not done"),
         edits: &[replace("node/ts/attempt.ts", "this.#questions.wasToldToStop", "false")],
     },
+    Mutant {
+        name: "outer-job-stops-payment",
+        mistake: "a payment is repeated because the job around it was broken",
+        caught_by: Node("lost-job.test.mjs", "a key that has begun finishes its own steps"),
+        edits: &[replace(
+            "node/ts/nesting.ts",
+            "enclosingHolders().findLast(({ target }) => target.kind === \"key\")",
+            "enclosingHolders().find(({ target }) => target.kind === 'key')",
+        )],
+    },
     // Reintroduces the bug fixed in 21d63558.
     Mutant {
         name: "stopped-abort-unheard",

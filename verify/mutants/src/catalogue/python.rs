@@ -58,6 +58,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[replace("python/leaselock/_run.py", "self._stopped_by = «enclosing»", "None")],
     },
     Mutant {
+        name: "refused-job-is-done",
+        mistake: "a broken job counts as done although it caught the refusal of a step",
+        caught_by: Python("test_lost_job.py", "test_job_starts_no_step_and_is_not_recorded"),
+        edits: &[replace("python/leaselock/_run.py", "job._was_told_to_stop = «True»", "False")],
+    },
+    Mutant {
         name: "exit-zero-is-failure",
         mistake: "work that sys.exit(0) has cut short is recorded as failed",
         caught_by: Python("test_outcomes.py", "test_request_to_stop_is_no_failure"),
