@@ -8,6 +8,10 @@ function job(store, name) {
   return store.oncePer(name, "3650d", { timezone: "UTC" });
 }
 
+function decline() {
+  throw new RangeError("declined");
+}
+
 /** Runs the items "a" and "created_at", of which the second fails. */
 async function runFailingBatch(store, prefix) {
   const work = (item) => {
@@ -45,7 +49,8 @@ test("a cursor is set and cleared, and its job's name isn't converted like a fie
   const report = await store.forget([name], { maxKeys: 1, cursor: "500" });
   assert.deepEqual(report, { keys: [name], cursors: { [name]: "500" } });
   assert.equal(await job(store, name).run(load), "500");
-  assert.equal((await store.show(name)).history.at(-1).cursor, "900");
+  const { history, cursor, nextCursor } = await store.show(name);
+  assert.deepEqual([history.at(-1).cursor, cursor, nextCursor], ["900", "500", "900"]);
 
   assert.deepEqual((await store.forget([name], { maxKeys: 1, clearCursor: true })).cursors, { [name]: null });
   assert.equal(await job(store, name).run(load), null);
@@ -91,6 +96,48 @@ for (const isRepaired of [true, false]) {
     assert.equal(await night.run(() => "new"), isRepaired ? "new" : "old");
   });
 }
+
+test("a repair rejects a paused run whose attempts were reset", async (t) => {
+  const fake = fakeStore(t);
+  const night = fake.store.once("sales/a", { ttlMs: 30_000 });
+  const [began, resumed] = [Promise.withResolvers(), Promise.withResolvers()];
+  const building = night.run(() => {
+    began.resolve();
+    return resumed.promise;
+  });
+  await began.promise;
+  fake.startOutage();
+  await fake.advance(120_000);
+
+  const elsewhere = fake.otherProcess.once("sales/a");
+  await assert.rejects(elsewhere.run(decline), RangeError);
+  await elsewhere.forget({ force: true });
+  assert.deepEqual((await fake.otherProcess.forget(["sales/a"], { maxKeys: 1 })).keys, ["sales/a"]);
+  fake.endOutage();
+  resumed.resolve("old");
+
+  await assert.rejects(building, LostError);
+  assert.equal(await night.run(() => "new"), "new");
+});
+
+test("a folder doesn't forget a payment that failed", async (t) => {
+  const { store } = fakeStore(t);
+  const payment = store.once("order/pay", { fingerprint: "9", maxAttempts: 1 });
+  await assert.rejects(payment.run(decline), RangeError);
+
+  await assert.rejects(store.forget(["order/"], { maxKeys: 9 }), withCode("InvalidOptions"));
+
+  assert.equal((await store.show("order/pay")).fingerprinted, true);
+  await assert.rejects(payment.run(never), withCode("GaveUp"));
+  assert.deepEqual((await store.forget(["order/pay"], { maxKeys: 1 })).keys, ["order/pay"]);
+});
+
+test("a hint names the call and no command", async (t) => {
+  const { store } = fakeStore(t);
+  await store.once("order/ship").run(() => {});
+
+  await assert.rejects(store.forget(["order"], { maxKeys: 9 }), /"order\/" to `store.forget`/);
+});
 
 test("both kinds of forget erase kept output", async (t) => {
   for (const erase of [

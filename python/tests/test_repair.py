@@ -3,6 +3,7 @@
 import asyncio
 import json
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -54,6 +55,7 @@ def test_cursor_is_set_and_cleared(store, forget):
     assert forget(store, "load", max_keys=1, cursor="500") == {"keys": ["load"], "cursors": {"load": "500"}}
     assert job(store, "load").run(load) == "500"
     assert store.show("load")["history"][-1]["cursor"] == "900"
+    assert (store.show("load")["cursor"], store.show("load")["next_cursor"]) == ("500", "900")
 
     assert forget(store, "load", max_keys=1, clear_cursor=True)["cursors"] == {"load": None}
     assert job(store, "load").run(load) is None
@@ -106,6 +108,50 @@ def test_late_success_of_a_paused_run_counts_unless_a_repair_came_first(is_repai
             night.run(build)
 
         assert night.run(lambda: "new") == ("new" if is_repaired else "old")
+
+
+def test_repair_rejects_a_paused_run_whose_attempts_were_reset():
+    with FakeStore() as fake:
+        night, elsewhere = fake.store.once("sales/a", ttl=30), fake.other_process.once("sales/a")
+
+        def fail_and_repair():
+            with pytest.raises(OSError, match="the disk is full"):
+                elsewhere.run(fail)
+            elsewhere.forget(force=True)
+            return fake.other_process.forget("sales/a", max_keys=1)
+
+        run = night.start()
+        fake.start_outage()
+        fake.advance(120)
+        # Another thread stands for the other host, whose calls aren't nested in this run.
+        with ThreadPoolExecutor() as pool:
+            assert pool.submit(fail_and_repair).result()["keys"] == ["sales/a"]
+        fake.end_outage()
+
+        with pytest.raises(leaselock.Lost):
+            run.finish("old")
+        assert night.run(lambda: "new") == "new"
+
+
+def test_folder_does_not_forget_a_payment_that_failed(store, forget):
+    payment = store.once("order/pay", fingerprint="9", max_attempts=1)
+    with pytest.raises(OSError, match="the disk is full"):
+        payment.run(fail)
+
+    with pytest.raises(leaselock.InvalidOptions):
+        forget(store, "order/", max_keys=9)
+
+    assert store.show("order/pay")["fingerprinted"] is True
+    with pytest.raises(leaselock.GaveUp):
+        payment.run(lambda: "charged again")
+    assert forget(store, "order/pay", max_keys=1)["keys"] == ["order/pay"]
+
+
+def test_hint_names_the_call_and_no_command(store, forget):
+    store.once("order/ship").run(str)
+
+    with pytest.raises(leaselock.NotHeld, match='"order/" to `store.forget`'):
+        forget(store, "order", max_keys=9)
 
 
 @pytest.mark.parametrize(
