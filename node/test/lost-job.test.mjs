@@ -131,3 +131,28 @@ test("an earlier result and locks are still available in a broken job", async (t
 
   assert.equal(result, "earlier");
 });
+
+test("steps that outlive a refused job may start only that job", async (t) => {
+  const fake = fakeStore(t);
+  const { store } = fake;
+  const ended = Promise.withResolvers();
+  const buildLate = async () => {
+    await ended.promise;
+    const build = () => store.once("load/b").run(never);
+    await assert.rejects(build(), withCode("Lost"));
+    await assert.rejects(store.lock("table").run(build), withCode("Lost"));
+    await assert.rejects(store.each("load").run(["b"], never), withCode("Lost"));
+    return await nightly(store).run(() => store.once("load/b").run(() => "new"));
+  };
+
+  let late;
+  const job = nightly(store).run(async () => {
+    await fake.loseLease("nightly");
+    late = buildLate();
+    await Promise.all([store.once("load/a").run(never), late]);
+  });
+  await assert.rejects(job, withCode("Lost"));
+  ended.resolve();
+
+  assert.equal(await late, "new");
+});

@@ -232,3 +232,31 @@ def test_job_without_a_block_stops_nothing(fake: FakeStore) -> None:
     break_job(fake)
 
     assert not run.is_held and step(fake.store).run(lambda: "ran") == "ran"
+
+
+def test_tasks_that_outlive_a_refused_job_may_start_only_that_job(fake: FakeStore) -> None:
+    async def main() -> None:
+        has_ended = asyncio.Event()
+
+        async def build_late() -> None:
+            await has_ended.wait()
+            with pytest.raises(leaselock.Lost):
+                await fake.store.once("load/b").run_async(in_asyncio(int))
+            with pytest.raises(leaselock.Lost):
+                await batch(fake.store).run_async(["b"], in_asyncio(int))
+            assert fake.store.once("load/b").inspect()["state"] == "free"
+            await nightly(fake.store).run_async(lambda: fake.store.once("load/b").run_async(in_asyncio(int)))
+
+        with pytest.raises(leaselock.Lost):
+            async with await nightly(fake.store).start_async():
+                break_job(fake)
+                late = asyncio.create_task(build_late())
+                await asyncio.gather(step(fake.store).run_async(in_asyncio(int)), late)
+
+        await step(fake.store).run_async(in_asyncio(int))  # The job's caller is no longer inside it.
+        has_ended.set()
+        await late
+
+    asyncio.run(main())
+
+    assert [fake.store.show(key)["state"] for key in ("load/a", "load/b", "nightly")] == ["done"] * 3

@@ -37,8 +37,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         caught_by: Node("lost-job.test.mjs", "a key that has begun finishes its own steps"),
         edits: &[replace(
             "node/ts/nesting.ts",
-            "enclosingHolders().findLast(({ target }) => target.kind === \"key\")",
-            "enclosingHolders().find(({ target }) => target.kind === 'key')",
+            "workingOrRefused().findLast(({ target }) => target.kind === \"key\")",
+            "workingOrRefused().find(({ target }) => target.kind === 'key')",
         )],
     },
     // Reintroduces the bug fixed in 21d63558.

@@ -61,7 +61,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "refused-job-is-done",
         mistake: "a broken job counts as done although it caught the refusal of a step",
         caught_by: Python("test_lost_job.py", "test_job_starts_no_step_and_is_not_recorded"),
-        edits: &[replace("python/leaselock/_run.py", "job._was_told_to_stop = «True»", "False")],
+        edits: &[replace(
+            "python/leaselock/_run.py",
+            "thread.\n            self._was_told_to_stop = «True»",
+            "False",
+        )],
     },
     Mutant {
         name: "exit-zero-is-failure",
