@@ -37,7 +37,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "test_unfinished.py",
             "test_work_that_its_guard_told_to_stop_is_not_done",
         ),
-        edits: &[replace("python/leaselock/_run.py", "self._was_told_to_stop = «True»", "False")],
+        edits: &[replace(
+            "python/leaselock/_run.py",
+            "self._worker:\n            self._was_told_to_stop = «True»",
+            "False",
+        )],
     },
     Mutant {
         name: "listener-repeats-payment",
