@@ -116,9 +116,12 @@ pub(super) fn by_age(info: &LockInfo, within: Duration, now: SystemTime) -> JobS
 /// Evaluates a scheduled job against the schedule in its record.
 pub(super) fn by_schedule(info: &LockInfo, grace: Option<Duration>, now: SystemTime) -> JobStatus {
     let Some(recorded) = &info.period else {
+        let activity = Activity::of(info);
+        let is_paused = matches!(activity, Activity::Paused(_));
+        let lateness = "its period was forgotten, and no host has started it since".to_owned();
         return JobStatus {
-            health: Health::Late,
-            why: Some("its period was forgotten, and no host has started it since".to_owned()),
+            health: if is_paused { Health::Paused } else { Health::Late },
+            why: join([Some(lateness), activity.describe(now)]),
             ..base_status(info, now)
         };
     };

@@ -177,6 +177,23 @@ async fn pause_names_its_holder_and_alarms_once_the_job_is_late() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pause_of_a_forgotten_job_names_its_holder_and_needs_attention() {
+    let world = world_at("2026-10-01T00:00:05Z");
+    let job = new_job(&world, "@hourly").await;
+    succeed(&job).await;
+    job.forget(Forget::force()).await.expect("forgets");
+    let pause = new_process(&world).await.store.lock("job").owner("ana").note("new schema");
+    let pause = pause.acquire().await.expect("is free");
+
+    assert_eq!(row(&world).await, (Health::Paused, false, String::new()));
+    let why = verdict(&world).await.why.expect("has a reason");
+    assert!(why.contains("held by ana on ") && why.ends_with(": new schema"), "{why}");
+
+    pause.release().await.expect("releases");
+    assert_eq!(row(&world).await, (Health::Late, false, String::new()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn forgotten_job_stays_on_the_list_and_a_retired_one_returns_when_it_runs() {
     let world = world_at("2026-10-01T00:00:05Z");
     let (job, store) = (new_job(&world, "@hourly").await, new_process(&world).await.store);
