@@ -4,8 +4,9 @@
 # - Only a row count of exactly 1 means success. A driver without row counts reports -1, which must not let a former
 #   holder through. With DuckDB 1.5's driver, read the count from `cursor.fetchone()[0]`.
 # - `uses` changes the row every time, because some MySQL and MariaDB drivers count only changed rows.
-# - Pass the lock's token, never a key's, because each `once` key has its own tokens. In nested calls, $LEASELOCK_TOKEN
-#   belongs to the inner call, so pass the outer token as an argument:
+# - Pass the token of a lock, or of a scheduled job, whose runs share one record. Never pass another key's, because each
+#   `once` key has its own tokens. In nested calls, $LEASELOCK_TOKEN belongs to the inner call, so pass the outer token
+#   as an argument:
 #   leaselock run payments -- sh -c 'leaselock run --once KEY -- ./debit $LEASELOCK_TOKEN'
 import sqlite3
 
