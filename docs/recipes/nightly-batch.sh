@@ -5,7 +5,7 @@
 # `nightly/web-1`, with the same schedule and prefix. Two nights can then overlap, so the work should lock what it
 # replaces, as delta_load.py does.
 #
-# Unlike the job in docs/tasks/pipelines.md, this one never returns to an earlier night. To finish one, find its prefix
+# This job never returns to an earlier night, as those in docs/tasks/pipelines.md do. To finish one, find its prefix
 # with `leaselock history --since 30d import/`, and run that night's list under the job's lock:
 #
 #     leaselock run --max-hold 8h nightly -- leaselock each --retention 30d import/PERIOD -- ./load.sh <old-list

@@ -118,16 +118,25 @@ nightly-batch() {
     run_interop test_nightly_batch.py
 }
 
-step nightly-pipeline "Runs the pipeline of pipelines.md on two hosts and MinIO, with kills and every repair" \
+step nightly-pipeline "Runs the programs of pipelines.md on two hosts and MinIO, with late rows, deploys and faults" \
     suite=gate emulators=minio packages=curl
 nightly-pipeline() {
     build
     await_emulators
     (
-        use_python_package
-        from_conda jq jq==1.8.2
-        run_interop test_nightly_pipeline.py -n 5 --dist worksteal
+        use_pipeline_tools
+        # `pipeline-histories` runs the controls.
+        run_interop test_nightly_merging.py tests/interop/test_nightly_pipeline.py -k 'not goes_wrong_without' \
+            -n 6 --dist worksteal
     )
+}
+
+# Sets up what the programs of docs/tasks/pipelines.md need. Call this in a subshell.
+use_pipeline_tools() {
+    use_python_package
+    use_node_package
+    from_conda jq jq==1.8.2
+    from_conda sqlite sqlite==3.53.4
 }
 
 step long-lists "Runs the two recipes that split a list into chunks on odd names, a bad file and a list that changes" \

@@ -70,9 +70,14 @@ class ShiftedBucket:
 
     def __init__(self, site, on_write):
         name = f"shifted-{uuid.uuid4().hex}"
-        expect(S3(name, MINIO).make_bucket(), 200, "the creation of a bucket")
+        self.s3 = S3(name, MINIO)
+        expect(self.s3.make_bucket(), 200, "the creation of a bucket")
         self.clock = ShiftedClock(site.folder / "clock")
         self.on_write = on_write
+        #: The method and path of every request so far.
+        self.requests = []
+        #: Requests fail with 503 until there have been this many.
+        self.down_until = 0
         #: The real time and the length of each skip.
         self.skips = []
         self.environment = {option.upper(): value for option, value in MINIO.items()} | self.clock.environment
@@ -95,7 +100,17 @@ class ShiftedBucket:
         """Adds only the skips before `real`, so that an object keeps its date, and is older after a skip."""
         return real + sum((duration for at, duration in self.skips if at <= real), timedelta())
 
+    def request(self, method: str, path: str, body: bytes = b"") -> bytes | None:
+        """Sends the test's own request for an object of the store. Returns the response's body, or None for a 404."""
+        status, body = self.s3.request(method, f"/{self.s3.bucket}/locks/{path}", body=body)
+        assert status in (200, 204, 404), f"{method} {path}: {status}"
+        return None if status == 404 else body
+
     def forward(self, method, path, headers, body):
+        self.requests.append(f"{method} {path}")
+        if len(self.requests) <= self.down_until:
+            return 503, {}, b""
+
         with contextlib.closing(http.client.HTTPConnection(urlsplit(ENDPOINT).netloc)) as connection:
             connection.request(method, path, body, signed(method, path, headers, body))
             response = connection.getresponse()

@@ -1,365 +1,339 @@
-"""Runs the scripts and repairs of docs/tasks/pipelines.md on two hosts and a MinIO bucket.
+"""Runs the programs of docs/tasks/pipelines.md and its recipes on two hosts and a MinIO bucket.
 
-The invariant is that whenever `status` is green and nothing is running, every night matches its source. A shifted clock
-skips from night to night, and past a dead host's leases. Faults strike at a chosen step or write, never after a delay.
+The invariant is that whenever `status` is green and idle after a run, every night matches the source. `Pipeline` checks
+it after every run. A *history* mixes changes and faults in a seeded order. A *scene* stages the one situation in which
+a safeguard matters, and is played both with the safeguard and without it.
 
-Set NIGHTLY_SEED to try another order of faults and repairs.
+NIGHTLY_SEEDS lists the histories to play, and NIGHTLY_LAPS says how often each goes through all the changes and faults.
 """
 
-import json
 import os
-import random
 import re
-import signal
-import sys
-import threading
-from collections import Counter
-from datetime import datetime, timedelta
+from collections.abc import Callable
 
 import pytest
-from markdown_blocks import blocks_of, blocks_tested_by
 
-from checks import ROOT, changed, expect
-from host import Host
-from nightly_warehouse import FILES, WATERMARK, Warehouse
-from shifted_bucket import ShiftedBucket
+from checks import expect
+from host import Site
+from nightly_hosts import GreenButWrong, Pipeline
+from nightly_programs import PROGRAMS, REPAIRS, Bucket, Program, Warehouse
 
-SEED = os.environ.get("NIGHTLY_SEED", "1")
+SEEDS = os.environ.get("NIGHTLY_SEEDS", "1").split()
+LAPS = int(os.environ.get("NIGHTLY_LAPS", "1"))
 
-PAGE = ROOT / "docs/tasks/pipelines.md"
-[CRONTAB] = (block.code for block in blocks_tested_by(__file__, "tasks/pipelines.md"))
-[CRON_COMMAND] = re.findall(r"(?m)^0 \* \* \* \* (.*)", CRONTAB)
-SCRIPTS = {block.argument: block.code for block in blocks_of(PAGE) if block.directive == "file"}
-[NIGHTLY_PY] = (block.code for block in blocks_of(PAGE) if "def nightly" in block.code)
-TABLE = "\n".join(line.split("|")[2] for line in PAGE.read_text().splitlines() if line.startswith("| "))
-_, SHOW_NIGHTS, SHOW_NIGHT, REDO, RELOAD, START_FROM_WATERMARK, GIVE_UP = re.findall(r"`(.*?)`", TABLE)
-[REDO_STEPS] = re.findall(r"`leaselock (forget steps/.*)`", PAGE.read_text())
-#: The dates in those commands.
-DATES = re.compile(r"2027-01-0(5|\{5,6\})")
+every_program = pytest.mark.parametrize("program", PROGRAMS, ids=lambda program: program.name)
 
-HOUR = timedelta(hours=1)
-DAY = timedelta(days=1)
+# --- histories ---
+
+CHANGES = ["late", "out of order", "moved", "deleted", "emptied", "deploy", "rolling deploy", "revert", "reload"]
+FAULTS = [
+    *(f"{fault} at {event}" for fault in ("kill", "pause") for event in ("orders", "publish")),
+    *("kill at write", "source outage", "store outage", "missed day", "both hosts"),
+]
 
 
-class Trap:
-    """Calls `action` once, at the `count`th occurrence of an event."""
-
-    def __init__(self, event=None, action=None, count=1):
-        self.event, self.action, self.left = event, action, count
-        # Concurrent requests wait here during the action, so that their client can't get ahead of it.
-        self.mutex = threading.Lock()
-
-    def on_event(self, event):
-        with self.mutex:
-            if event == self.event:
-                self.left -= 1
-                if self.left == 0:
-                    self.action()
-
-    def has_sprung(self):
-        with self.mutex:
-            return self.left <= 0
-
-
-class Pipeline:
-    """One version of the page's pipeline: "shell", "python", or "steps" for the shell with a folder for each night."""
-
-    def __init__(self, site, version, nightly_py=NIGHTLY_PY):
-        self.version = version
-        self.trap = Trap()
-        #: How often each situation has arisen.
-        self.seen = Counter()
-        self.given_up = set()
-        self.undelivered = []
-        self.warehouse = Warehouse(site, self.on_event)
-        self.bucket = ShiftedBucket(site, self.on_write)
-
-        # The first run already has a night to catch up on.
-        self.nights = [f"{self.bucket.now():%F}"]
-        self.warehouse.deliver(self.tonight)
-        variables = self.bucket.environment | {"API": self.warehouse.url, "FIRST_NIGHT": self.tonight}
-        variables["PYTHONPATH"] = os.environ.get("PYTHONPATH", "")
-        self.hosts = self.a, self.b = [Host(site, name, variables) for name in "ab"]
-        self.operator = Host(site, "operator", variables)
-        self.install(site.folder / "lake", nightly_py)
-
-        self.next_night()
-        self.type_in(START_FROM_WATERMARK)
-        self.recover()
-        assert min(self.warehouse.loaded["orders"]) == WATERMARK + 1, "the load has not started at the watermark"
-
-    def install(self, lake, nightly_py):
-        lake.mkdir()
-        files = FILES | SCRIPTS | {"nightly.py": nightly_py}
-        build_in_steps = files.pop("steps/build.sh")
-        if self.version == "steps":
-            files["build.sh"] = build_in_steps
-        for host in self.hosts:
-            (host.folder / "lake").symlink_to(lake)
-            for name, text in files.items():
-                (host.folder / name).write_text(text)
-                (host.folder / name).chmod(0o755)
-
-    def on_event(self, event):
-        self.seen[event] += 1
-        self.trap.on_event(event)
-
-    def on_write(self, path):
-        # Skip the store check and the rate limit, whose many writes would crowd out the others.
-        is_of_the_pipeline = re.search(r"/locks/(nightly|load|sales|steps)", path)
-        self.on_event("write" if is_of_the_pipeline else "other write")
-
-    # --- time and cron ---
-
-    @property
-    def tonight(self):
-        return self.nights[-1]
-
-    def next_night(self, has_data=True):
-        """Skips to 00:05. Data that is late arrives with the next night's."""
-        start = datetime.fromisoformat(f"{self.tonight}T00:05Z") + DAY
-        self.bucket.skip(start - self.bucket.now())
-        self.nights.append(f"{start:%F}")
-        for night in self.undelivered:
-            self.warehouse.deliver(night)
-        self.undelivered = [] if has_data else [self.tonight]
-        if has_data:
-            self.warehouse.deliver(self.tonight)
-
-    def next_hour(self):
-        self.bucket.skip(HOUR)
-
-    def start_cron(self, host):
-        if self.version == "python":
-            return host.start(sys.executable, "nightly.py")
-        return host.start("sh", "-c", CRON_COMMAND)
-
-    def cron(self, *hosts):
-        """Makes cron's call on these hosts, or on both at once. Returns whether all the calls succeeded."""
-        jobs = [self.start_cron(host) for host in hosts or self.hosts]
-        codes = [job.code() for job in jobs]
-        return not any(codes)
-
-    def kill(self, host, start, event, count=1):
-        """Calls `start`, and cuts the power of `host` at an event of the job that it returns."""
-        self.trap = Trap(event, host.die, count)
-        job = start()
-        job.code()
-        assert self.trap.has_sprung(), f"the job has ended before {event} {count}: {job.output()}"
-        expect(job.returncode, -signal.SIGKILL, "the end of the job")
-        self.trap = Trap()
-
-    def recover(self, *hosts):
-        """Lets cron run, which must build every night that can be built."""
-        unbuildable = {*self.warehouse.broken, *self.undelivered} - self.given_up
-        expect(self.cron(*hosts), not unbuildable, "whether cron's calls succeeded")
-        expect(set(self.wrong_nights()), unbuildable, "the nights that don't match their source")
-        expect(self.status(), "red" if unbuildable else "green", "the status")
-
-    # --- the invariant ---
-
-    def wrong_nights(self):
-        return [
-            night for night in self.nights if night not in self.given_up and not self.warehouse.matches_source(night)
-        ]
-
-    def status(self):
-        """Returns "red", "running" or "green", and checks the invariant."""
-        status = self.operator.start("leaselock", "status", "--json")
-        assert status.code() in (0, 1), status.output()
-        jobs = [json.loads(line) for line in status.printed().splitlines()]
-        wrong = self.wrong_nights()
-        if status.returncode == 1:
-            self.seen["red with a wrong night"] += bool(wrong)
-            return "red"
-        if any(job["health"] != "ok" for job in jobs):
-            return "running"
-
-        # `status` gives cron an hour to start the night.
-        excused = [self.tonight] if self.bucket.now().hour == 0 else []
-        assert wrong in ([], excused), f"status is green, but these nights are wrong: {wrong}"
-        self.seen["green"] += 1
-        return "green"
-
-    # --- repairs ---
-
-    def show(self, name):
-        return json.loads(self.operator.run("leaselock", "show", "--json", name))
-
-    def arguments(self, command, nights):
-        """Adapts one of the page's commands to `nights`. As `forget` demands, leaves out those that never started."""
-        names = self.operator.run("leaselock", "ls", "--names").split() if nights else []
-        words = []
-        for word in command.split():
-            if DATES.search(word):
-                wanted = [DATES.sub(night, word) for night in nights]
-                words += [start for start in wanted if any(name.startswith(start) for name in names)]
-            else:
-                words.append(word)
-        # This replaces the confirmation at the terminal.
-        return [*words, "--max-keys", "30"] if words[0] == "forget" else words
-
-    def type_in(self, command, *nights):
-        return self.operator.run("leaselock", *self.arguments(command, nights))
-
-    def redo(self, night):
-        """Changes a night's model, and repairs that night."""
-        self.warehouse.models[night] += 1
-        self.type_in(REDO_STEPS if self.version == "steps" else REDO, night)
-
-    def reload_command(self, cursor):
-        job = self.show("load/orders")
-        # The page forbids a cursor past the job's own, which lags after a missed night or another rewind.
-        cursor = min(cursor, int(job.get("done", {}).get("cursor") or job["cursor"]))
-        command = changed(RELOAD, "100", str(cursor))
-        return changed(command, "sales/", "steps/2027-01-05/ sales/") if self.version == "steps" else command
-
-    def reload(self, nights, is_killed=False):
-        """Corrects some nights' orders at the vendor, and repairs those nights."""
-        cursor = self.warehouse.correct_orders(nights)
-        if is_killed:
-            arguments = self.arguments(self.reload_command(cursor), nights)
-            self.kill(self.operator, lambda: self.operator.start("leaselock", *arguments), "write")
-            # Cron starts before the repair is repeated, and may build on old rows. The invariant doesn't hold here.
-            self.cron(self.a)
-        self.type_in(self.reload_command(cursor), *nights)
-
-    def give_up(self, night):
-        self.type_in(GIVE_UP, night)
-        self.given_up.add(night)
+def play_change(pipeline: Pipeline, change: str) -> None:
+    dice, source = pipeline.dice, pipeline.source
+    night = pipeline.night(dice.randint(2, 5))
+    row = dice.choice(pipeline.old_rows() or [source.add(night)])
+    match change:
+        case "late":
+            source.add(night)
+        case "out of order":
+            source.add_out_of_order(night)
+        case "moved":
+            source.change(row, night=pipeline.night(dice.randint(0, 5)))
+        case "deleted":
+            source.change(row, deleted=True)
+        case "emptied":
+            for neighbour in source.rows():
+                if neighbour.night == row.night:
+                    source.change(neighbour, night=pipeline.night(1))
+        case "deploy":
+            pipeline.deploy(model=pipeline.new_model())
+        case "rolling deploy":
+            first, second = dice.sample(pipeline.hosts, 2)
+            pipeline.deploy(first, model=pipeline.new_model())
+            pipeline.run(first)
+            pipeline.next_run(second)
+            pipeline.install(pipeline.releases[-1])
+            pipeline.skip()
+        case "revert":
+            pipeline.deploy(model=dice.choice(pipeline.releases).model)
+        case "reload":
+            source.restore_without(row)
+            pipeline.reload()
 
 
-KILLS = ["upsert", "stage", "mart", "publish", "write", "write"]
-FAULTS = [*KILLS, "missed", "late data", "broken", "given up"]
-REPAIRS = ["redo"] * 3 + ["reload"] * 4 + ["killed reload"] * 2 + [None]
-#: Whether cron gets another call in after the repair. If not, the next night's fault strikes the pending repair.
-RECOVERIES = [True] * 6 + [False] * 4
-#: Every night has at least this many writes: three for each of the three jobs, and two for the night's key.
-WRITES_PER_NIGHT = 11
+def play_fault(pipeline: Pipeline, fault: str) -> None:
+    """Runs this hour's job, which has at least one night to build, into a fault."""
+    dice, events = pipeline.dice, pipeline.program.events
+    host, other = dice.sample(pipeline.hosts, 2)
+    match fault.split(" at "):
+        case ["kill", event]:
+            pipeline.kill(host, event, dice.randint(1, events[event]))
+        case ["pause", event]:
+            with pipeline.paused(host, event, dice.randint(1, events[event])):
+                pipeline.correct_a_row()
+                pipeline.recover(other)
+            pipeline.status()
+        case ["source outage"]:
+            pipeline.source.is_down = True
+            expect(pipeline.run(host), "red", "the status")
+            pipeline.source.is_down = False
+        case ["store outage"]:
+            bucket = pipeline.bucket
+
+            def refuse_three_requests() -> None:
+                bucket.down_until = len(bucket.requests) + 3
+
+            pipeline.start_until(host, "orders", 1, refuse_three_requests).code()
+            pipeline.status()
+        case ["missed day"]:
+            pipeline.skip(hours=dice.randint(24, 40))
+            pipeline.recover(host)
+        case ["both hosts"]:
+            pipeline.recover(host, other)
 
 
-def play_fault(pipeline, dice, fault):
-    pipeline.next_night(has_data=fault != "late data")
-    pipeline.warehouse.broken = pipeline.given_up | ({pipeline.tonight} if fault in ("broken", "given up") else set())
-    host = dice.choice(pipeline.hosts)
-    if fault in KILLS:
-        count = dice.randint(1, WRITES_PER_NIGHT) if fault == "write" else 1
-        pipeline.kill(host, lambda: pipeline.start_cron(host), fault, count)
-    elif fault != "missed":
-        pipeline.recover(host)
-    if fault == "given up":
-        pipeline.give_up(pipeline.tonight)
+@pytest.mark.parametrize("seed", SEEDS)
+@every_program
+def test_history(site: Site, program: type[Program], seed: str) -> None:
+    pipeline = Pipeline(site, program, seed)
+    dice = pipeline.dice
+    plans = (dice.sample(choices * LAPS, len(choices) * LAPS) for choices in (CHANGES, FAULTS))
+    for change, fault in zip(*plans, strict=True):
+        pipeline.skip()
+        print(f"{pipeline.bucket.now():%F %R}: {change}, {fault}")
+        pipeline.source.lists_every_version = dice.random() < 0.3
+        play_change(pipeline, change)
+        pipeline.correct_a_row()
+        play_fault(pipeline, fault)
+    expect(pipeline.next_run(), "green", "the status at the end")
+
+    # `Pipeline` has checked that each kill and pause struck. The plans guarantee these numbers for every seed.
+    print(pipeline.seen)
+    assert pipeline.seen["green"] >= 7 * LAPS and pipeline.seen["red"] >= 2 * LAPS
 
 
-def play_repair(pipeline, dice, repair):
-    nights = [night for night in pipeline.nights if night not in [*pipeline.given_up, *pipeline.undelivered]]
-    if repair == "redo":
-        pipeline.redo(dice.choice([night for night in nights if night in pipeline.warehouse.published]))
-    else:
-        pipeline.reload(nights[-dice.randint(1, 3) :], is_killed=repair == "killed reload")
+# --- scenes ---
+#
+# Each begins and ends with a run that leaves `status` green.
 
 
-@pytest.mark.parametrize("version", ["shell", "python", "steps"])
-def test_green_status_means_that_every_night_matches_its_source(site, version):
-    dice = random.Random(f"{SEED} {version}")
-    pipeline = Pipeline(site, version)
-    seen = pipeline.seen
-
-    plans = (dice.sample(choices, len(choices)) for choices in (FAULTS, REPAIRS, RECOVERIES))
-    for fault, repair, recovers in zip(*plans, strict=True):
-        print(f"seed {SEED}, after {pipeline.tonight}: {fault=}, {repair=}, {recovers=}")
-        play_fault(pipeline, dice, fault)
-        pipeline.status()
-        pipeline.next_hour()
-        pipeline.status()
-        if repair:
-            seen["repair after a crash"] += pipeline.show("nightly")["state"] == "expired"
-            play_repair(pipeline, dice, repair)
-            expect(pipeline.status(), "red", "the status after a repair")
-        if recovers:
-            pipeline.recover()
-
-    pipeline.next_night()
-    pipeline.warehouse.broken = pipeline.given_up
-    pipeline.recover()
-
-    # `kill` has checked that each kill struck. The plans guarantee these numbers for every seed.
-    print(seen)
-    assert seen["repair after a crash"] >= 3
-    assert seen["red with a wrong night"] >= 9
-    assert seen["green"] >= 6
-    assert seen["publish"] > len(pipeline.nights), "no night was built twice"
-
-
-@pytest.mark.parametrize("version", ["shell", "python"])
-def test_failed_night_stays_red_until_it_is_built(site, version):
-    pipeline = Pipeline(site, version)
-    pipeline.next_night()
-    failed = pipeline.tonight
-    pipeline.warehouse.broken.add(failed)
-    pipeline.recover()
-
-    pipeline.next_night()
-    expect(pipeline.status(), "red", "the status before the next night's first call")
-    pipeline.recover()
-    assert pipeline.warehouse.matches_source(pipeline.tonight), "the failed night has held up a later one"
-    assert re.findall(r'"(\d{4}-\d\d-\d\d)" after', pipeline.type_in(SHOW_NIGHTS)) == [failed]
-    assert {"shell": "error: 500", "python": "HTTPError"}[version] in pipeline.type_in(SHOW_NIGHT, failed)
-
-    pipeline.warehouse.broken.clear()
-    expect(pipeline.status(), "red", "the status before the night is built")
-    builds = pipeline.seen["publish"]
-    pipeline.recover()
-    expect(pipeline.seen["publish"] - builds, 1, "the nights that were built")
-
-
-@pytest.mark.parametrize("version", ["shell", "python"])
-def test_outage_of_one_host_stays_green(site, version):
-    pipeline = Pipeline(site, version)
-    # Each host does a night's work, and is then down for a whole night.
-    for host in [pipeline.a, pipeline.b, pipeline.a]:
-        pipeline.next_night()
-        expect(pipeline.status(), "green", "the status before the night's first call")
-        pipeline.recover(host)
-        pipeline.bucket.skip(12 * HOUR)
-        expect(pipeline.status(), "green", "the status at noon")
-
-
-def overtake_paused_host(pipeline, step):
-    """Pauses a host that has read tonight's orders, lets the other publish corrected ones, and resumes the first."""
-    pipeline.next_night()
-    paused = []
-
-    def pause():
-        paused.extend(pipeline.a.processes())
-        for process in paused:
-            process.suspend()
-
-    pipeline.trap = Trap(step, pause)
-    job = pipeline.start_cron(pipeline.a).runs_until(step, pipeline.trap.has_sprung)
-    pipeline.next_hour()
-    pipeline.reload([pipeline.tonight])
+def paused_host_has_read_a_row_that_a_reload_drops(pipeline: Pipeline) -> None:
+    pipeline.skip()
+    dropped = pipeline.source.add(pipeline.night(2))
+    # The look-back fills the first page, so the new row is on the second.
+    with pipeline.paused(pipeline.a, "orders", count=2):
+        pipeline.source.restore_without(dropped)
+        pipeline.reload()
     pipeline.recover(pipeline.b)
 
-    for process in paused:
-        process.resume()
-    job.code()
-    return job
+
+def paused_host_is_about_to_publish_old_results(pipeline: Pipeline) -> None:
+    pipeline.skip()
+    pipeline.correct_a_row()
+    with pipeline.paused(pipeline.a, "publish"):
+        pipeline.deploy(model=pipeline.new_model())
+        pipeline.recover(pipeline.b)
+    expect(pipeline.status(), "green", "the status after the pause")
 
 
-@pytest.mark.parametrize("checks_guard", [True, False], ids=["the page", "control"])
-def test_paused_python_load_does_not_overwrite_its_successors_rows(site, checks_guard):
-    pipeline = Pipeline(site, "python", NIGHTLY_PY if checks_guard else changed(NIGHTLY_PY, r"guard\.check\(\)", ""))
-    overtake_paused_host(pipeline, "fetch")
+def old_code_runs_after_new_code(pipeline: Pipeline) -> None:
+    pipeline.deploy(pipeline.a, model=pipeline.new_model())
+    expect(pipeline.next_run(pipeline.a), "green", "the status after the new code")
+    expect(pipeline.next_run(pipeline.b), "red", "the status after the old code")
+    pipeline.install(pipeline.releases[-1])
+    pipeline.recover(pipeline.b)
 
-    source, loaded = pipeline.warehouse.source["orders"], pipeline.warehouse.loaded["orders"]
-    expect(all(row == source[number] for number, row in loaded.items()), checks_guard, "whether the rows are right")
+
+def revert_reuses_a_build(pipeline: Pipeline) -> None:
+    model = pipeline.releases[-1].model
+    pipeline.deploy(model=pipeline.new_model())
+    expect(pipeline.next_run(), "green", "the status after the deploy")
+    pipeline.deploy(model=model, build=pipeline.releases[-1].build)
+    expect(pipeline.next_run(), "red", "the status after a revert with the same BUILD")
+    pipeline.deploy()
+    pipeline.recover(pipeline.a)
 
 
-def test_paused_python_build_does_not_overwrite_its_successors_night(site):
-    pipeline = Pipeline(site, "python")
-    job = overtake_paused_host(pipeline, "mart")
+def host_dies_publishing_a_row_that_is_then_deleted(pipeline: Pipeline) -> None:
+    """The night ends up with its old rows, and so with the stamp that it had before."""
+    row = pipeline.source.add(pipeline.night(2))
+    pipeline.skip()
+    pipeline.kill(pipeline.a, "publish", pipeline.program.events["publish"])
+    pipeline.source.change(row, deleted=True)
+    expect(pipeline.next_run(), "green", "the status")
 
-    assert "Lost" in job.output()
-    expect(pipeline.wrong_nights(), [], "the nights that don't match their source")
-    expect(pipeline.status(), "green", "the status")
+
+def row_is_corrected(pipeline: Pipeline) -> None:
+    pipeline.correct_a_row()
+    expect(pipeline.next_run(), "green", "the status")
+
+
+def row_leaves_a_night(pipeline: Pipeline) -> None:
+    pipeline.source.change(pipeline.old_rows()[0], night=pipeline.night(1))
+    expect(pipeline.next_run(), "green", "the status")
+
+
+def row_commits_out_of_order(pipeline: Pipeline) -> None:
+    pipeline.source.add_out_of_order(pipeline.night(2))
+    expect(pipeline.next_run(), "green", "the status")
+
+
+def api_lists_a_deleted_row_twice(pipeline: Pipeline) -> None:
+    source = pipeline.source
+    source.lists_every_version = True
+    source.change(source.add(pipeline.night(2)), deleted=True)
+    expect(pipeline.next_run(), "green", "the status")
+
+    published = pipeline.seen["publish"]
+    expect(pipeline.next_run(), "green", "the status after the look-back")
+    expect(pipeline.seen["publish"], published, "the steps of publishing after an idle hour")
+    source.lists_every_version = False
+
+
+def source_stalls_after_a_row_for_the_future(pipeline: Pipeline) -> None:
+    pipeline.source.stalled_at = pipeline.source.add("2099-01-01").seq
+    pipeline.skip(hours=48)
+    expect(pipeline.run(pipeline.a), "red", "the status")
+    assert "orders has no rows for last night" in pipeline.job["output"]
+    pipeline.source.stalled_at = None
+    pipeline.recover(pipeline.b)
+
+
+def reload_is_deployed_over_before_it_runs(pipeline: Pipeline) -> None:
+    pipeline.source.restore_without(pipeline.old_rows()[0])
+    pipeline.reload()
+    pipeline.deploy()
+    expect(pipeline.next_run(), "green", "the status")
+
+
+def open_night_is_pruned(pipeline: Pipeline) -> None:
+    # Push that night's rows out of the look-back, which would load them again.
+    for _ in range(4):
+        pipeline.deliver(pipeline.night(1))
+    expect(pipeline.next_run(), "green", "the status")
+    is_accepted = pipeline.program.execute(f"delete from raw where night = '{pipeline.night(2)}'")
+    expect(pipeline.next_run(), "green", "the status")
+    assert not is_accepted
+
+
+#: The scene that goes wrong without each safeguard.
+SAFEGUARDS: dict[str, Callable[[Pipeline], None]] = {
+    "fence against a reload": paused_host_has_read_a_row_that_a_reload_drops,
+    "fence": paused_host_is_about_to_publish_old_results,
+    "check for an older build": old_code_runs_after_new_code,
+    "check for other code": revert_reuses_a_build,
+    "build in the stamp": old_code_runs_after_new_code,
+    "contents in the stamp": row_is_corrected,
+    "deletion of the old stamp": host_dies_publishing_a_row_that_is_then_deleted,
+    "count in the stamp": row_leaves_a_night,
+    "look-back": row_commits_out_of_order,
+    "comparison of seq": api_lists_a_deleted_row_twice,
+    "limit to today": source_stalls_after_a_row_for_the_future,
+    "reload": reload_is_deployed_over_before_it_runs,
+    "check of deletes": open_night_is_pruned,
+}
+
+
+@every_program
+def test_scenes(site: Site, program: type[Program]) -> None:
+    pipeline = Pipeline(site, program)
+    for scene in dict.fromkeys(SAFEGUARDS.values()):
+        if scene is not open_night_is_pruned or issubclass(program, Warehouse):
+            print(scene.__name__)
+            scene(pipeline)
+
+
+@pytest.mark.parametrize(
+    ("program", "safeguard"),
+    [pytest.param(program, it, id=f"{program.name}, {it}") for program in PROGRAMS for it in program.without],
+)
+def test_scene_goes_wrong_without(site: Site, program: type[Program], safeguard: str) -> None:
+    pipeline = Pipeline(site, program, edits=program.without[safeguard])
+    with pytest.raises(GreenButWrong):
+        SAFEGUARDS[safeguard](pipeline)
+
+
+# --- errors and repairs ---
+
+
+@every_program
+def test_error_names_a_malformed_row(site: Site, program: type[Program]) -> None:
+    pipeline = Pipeline(site, program)
+    source = pipeline.source
+    _, row, _ = (source.add(pipeline.night(2)) for _ in range(3))
+    pipeline.skip()
+    for fields in [{"night": "5 January"}, {"amount": "free"}, {"deleted": None}]:
+        source.malformed = {row.id: fields}
+        expect(pipeline.run(pipeline.a), "red", f"the status after {fields}")
+        assert f"load orders: id {row.id}" in pipeline.job["output"]
+    source.malformed = {}
+    pipeline.recover(pipeline.b)
+
+
+def test_only_a_reload_repairs_the_rows_of_a_bad_loader(site: Site) -> None:
+    pipeline = Pipeline(site, Bucket)
+    pipeline.program.edits = [(r'return row \| \{"night"', 'return row | {"amount": 1, "night"')]
+    pipeline.deploy()
+    pipeline.correct_a_row()
+    with pytest.raises(GreenButWrong):
+        pipeline.next_run()
+
+    pipeline.program.edits = []
+    pipeline.deploy()
+    with pytest.raises(GreenButWrong):
+        pipeline.next_run()
+
+    pipeline.reload()
+    expect(pipeline.next_run(), "green", "the status after the reload")
+
+
+def test_missing_raw_file_fails_the_run_until_a_reload(site: Site) -> None:
+    pipeline = Pipeline(site, Bucket)
+    file = pipeline.program.manifest()["raw"][0]
+    pipeline.bucket.request("DELETE", file)
+    expect(pipeline.next_run(), "red", "the status")
+    assert file in pipeline.job["output"]
+    pipeline.reload()
+    pipeline.recover(pipeline.a)
+
+
+WAREHOUSES = [program for program in PROGRAMS if issubclass(program, Warehouse)]
+
+
+@pytest.mark.parametrize("program", WAREHOUSES, ids=lambda program: program.name)
+def test_repairs_of_a_warehouse(site: Site, program: type[Warehouse]) -> None:
+    pipeline = Pipeline(site, program)
+    source, warehouse = pipeline.source, pipeline.program
+    oldest, night = pipeline.night(3), pipeline.night(2)
+
+    def repair(purpose: str) -> None:
+        assert warehouse.execute(re.sub(r"\d{4}-\d\d-\d\d", night, REPAIRS[purpose]))
+
+    published = pipeline.seen["publish"]
+    repair("rebuild")
+    pipeline.operator.run("leaselock", "forget", "--force", "pipeline")
+    pipeline.recover(pipeline.a)
+    expect(pipeline.seen["publish"] - published, 1, "the nights that were rebuilt within the hour")
+
+    # A night that fails doesn't hold up an older one.
+    too_large = source.change(source.add(night), amount=10**9)
+    source.add(oldest)
+    expect(pipeline.next_run(), "red", "the status after a failed night")
+    assert night in pipeline.job["output"]
+    expect(warehouse.revenues()[oldest], source.revenues(night, model=1)[oldest], "the older night")
+
+    repair("give up")
+    with pytest.raises(GreenButWrong, match=f"'{night}': None"):
+        pipeline.run(pipeline.a)
+    source.change(too_large, deleted=True)
+
+    expect(pipeline.next_run(), "green", "the status once the night's stamp has changed")
+    repair("prune")
+    repair("add")
+    expect(pipeline.next_run(), "red", "the status while the new source has no rows")
+    expect(re.findall(r"(\w+) has no rows", pipeline.job["output"])[-1:], ["refunds"], "the late source")
+    expect(warehouse.revenues(), source.revenues(pipeline.night(0), model=1), "the nights after the pruning")

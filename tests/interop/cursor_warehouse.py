@@ -1,4 +1,4 @@
-"""What docs/tasks/pipelines.md leaves to its reader: a vendor's API, a warehouse, and the programs that call them."""
+"""What cursor_pipeline.md leaves to its reader: a vendor's API, a warehouse, and the programs that call them."""
 
 import json
 from collections import Counter
