@@ -150,6 +150,21 @@ pipeline() {
     )
 }
 
+step pipeline-histories "Runs pipelines through long histories, without each safeguard, on PostgreSQL, and with a cursor" \
+    suite=interop emulators=minio packages="curl util-linux"
+pipeline-histories() {
+    build
+    await_emulators
+    (
+        use_pipeline_tools
+        from_conda postgres postgresql==18.6
+        from_pypi postgres-driver psutil==7.2.2 'psycopg[binary]==3.3.9' "$pinned_pytest" "$pinned_xdist"
+        export NIGHTLY_SEEDS=${NIGHTLY_SEEDS:-2 3 4} NIGHTLY_LAPS=${NIGHTLY_LAPS:-3}
+        run_interop test_cursor_pipeline.py tests/interop/test_nightly_postgres.py \
+            tests/interop/test_nightly_pipeline.py::test_{history,scene_goes_wrong_without} -n 6 --dist worksteal
+    )
+}
+
 step databases "Runs the recipe sql_fence.py on SQLite, PostgreSQL, MariaDB and DuckDB" \
     suite=interop packages="mariadb-server-core util-linux"
 databases() (
