@@ -18,12 +18,13 @@ from stores import free_ports
 from checks import changed, expect
 from host import Host, Site
 from nightly_hosts import Pipeline
-from nightly_programs import PythonWarehouse, Release, Script
+from nightly_programs import PYTHON_PROBE, PythonWarehouse, Release, Script
 
+TIMEOUTS = "-c idle_in_transaction_session_timeout=30s -c lock_timeout=2min"
 UPSERT = "on conflict (night) do update set revenue = excluded.revenue, stamp = excluded.stamp"
 DIALECT = [
     ("import sqlite3", "import psycopg"),
-    (r"sqlite3\.connect.*", "psycopg.connect(autocommit=True)"),
+    (r"sqlite3\.connect.*", f"psycopg.connect(autocommit=True, options={TIMEOUTS!r})"),
     ("with db:", "with db.transaction():"),
     (r"(?s)values \(:source.*:seq\"", lambda match: re.sub(r":(\w+)", r"%(\1)s", match[0])),
     (r"replace (into sales values .*?\))", rf"insert \1 {UPSERT}"),
@@ -63,7 +64,7 @@ class Postgres(PythonWarehouse):
         self.operator.run(*user, "initdb", "--no-sync", "--username=shop", "--encoding=UTF8", data)
         # In this zone, the date is behind UTC's at the hours when the tests run.
         options = ["--timezone=Pacific/Honolulu", "--fsync=off", f"--port={port}"]
-        server = self.operator.start(*user, "postgres", "-D", data, "-k", "", "-h", "127.0.0.1", *options)
+        server = self.server = self.operator.start(*user, "postgres", "-D", data, "-k", "", "-h", "127.0.0.1", *options)
         # Shut down cleanly, because a killed server would leak its shared memory. Callbacks run in reverse order.
         site.callback(server.code)
         site.callback(server.send_signal, signal.SIGINT)
@@ -97,6 +98,17 @@ def test_history(site: Site, seed: str) -> None:
 )
 def test_like_sqlite(site: Site, test: Callable[[Site, type[Postgres]], None]) -> None:
     test(site, Postgres)
+
+
+def test_host_that_pauses_inside_a_transaction_is_disconnected(site: Site) -> None:
+    pipeline = Pipeline(site, Postgres, edits=[(r"\[night, revenue, stamp\]\)", rf"\g<0>; {PYTHON_PROBE}")])
+    pipeline.skip()
+    pipeline.correct_a_row()
+    with pipeline.paused(pipeline.a, "publish", count=2):
+        pipeline.correct_a_row()
+        pipeline.recover(pipeline.b)
+    assert "idle-in-transaction timeout" in pipeline.program.server.output()
+    expect(pipeline.status(), "green", "the status after the pause")
 
 
 def test_truncate_is_refused(site: Site) -> None:
