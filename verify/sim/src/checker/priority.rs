@@ -63,6 +63,14 @@ impl Checker {
         }
     }
 
+    /// Whether `process` has an open priority ticket for `lock`.
+    pub(super) fn has_priority(&self, lock: usize, process: usize) -> bool {
+        self.tickets.all.values().any(|tracked| {
+            let is_its = (tracked.lock, tracked.process) == (lock, process);
+            is_its && tracked.ticket.has_priority() && !tracked.is_over()
+        })
+    }
+
     /// Whether `lock`'s queue has contained a priority ticket at any time since `since`.
     pub(super) fn was_paused(&self, lock: usize, since: Time) -> bool {
         self.tickets.all.values().any(|tracked| {

@@ -28,8 +28,8 @@ pub(super) const POLL: Duration = Duration::from_secs(5);
 /// How long waiters assume that another waiter who could take the lock is about to do so.
 pub(super) const BENEFIT_OF_DOUBT: Duration = Duration::from_secs(1);
 
-/// How many writes may let later callers overtake a ticket in a calm run. Other processes are
-/// guaranteed to see a ticket within eight turns.
+/// How many writes may let later callers overtake a ticket in a calm run, before another process
+/// must have seen it. That is guaranteed within eight turns.
 const MOST_PASSES: u32 = 8;
 
 const LONGEST_WAITING_TTL: Duration = Duration::from_secs(60);
@@ -157,6 +157,16 @@ impl Checker {
         let Some(latest) = calls.max() else { return };
         let began = self.calls[latest].began;
         self.counts.add("turns whose order was checked");
+
+        // A process that takes its turn with a priority ticket has seen the queue, so it resets
+        // `unlisted`. But that ticket keeps it from admitting a waiter or setting `wanted_since`, so
+        // the others may again take eight turns to see one.
+        if self.has_priority(lock, self.calls[latest].process) {
+            self.counts.add("turns with a priority ticket");
+            for other in self.tickets.all.values_mut().filter(|other| other.lock == lock) {
+                other.passes = 0;
+            }
+        }
 
         // A newcomer learns about the queue from the record, so the first waiter needs time to flag
         // it there. That waiter may not know that it's first until its next poll.

@@ -116,7 +116,8 @@ pub(crate) struct TrackedTicket {
     pub(crate) created: Time,
     /// When the ticket had its first turn.
     pub(crate) served: Option<Time>,
-    /// How many writes have let a later caller overtake this ticket.
+    /// How many writes have let a later caller overtake this ticket, since the last turn that was
+    /// taken with a priority ticket.
     pub(crate) passes: u32,
     /// The first of the consecutive checks that have found the ticket unneeded.
     pub(crate) unneeded_since: Option<Time>,
