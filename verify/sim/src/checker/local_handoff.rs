@@ -11,7 +11,7 @@ use proto::record::Kind;
 
 use super::Checker;
 use super::guards::{is_held, trusts};
-use super::ledger::locks::Acquisition;
+use super::ledger::locks::{Acquisition, HandoffLease};
 use super::ledger::users::{CallState, HandoffGroup};
 use crate::clock::Time;
 use crate::events::{Check, Event, Events};
@@ -190,15 +190,23 @@ impl Checker {
         }
     }
 
-    /// Whether this entry's ticket was left to expire by a lost lease, and the record was then
-    /// deleted by hand. Nothing shows that the ticket has had its turn any more, so other processes
-    /// admit it again.
-    fn is_under_ticket_of_lost_lease(&self, lock: usize, acquisition: &Acquisition) -> bool {
-        let Some(ticket) = acquisition.ticket else { return false };
-        self.locks[lock].acquisitions.values().any(|earlier| {
-            let is_lost = earlier.handoff.as_ref().is_some_and(|handoff| handoff.lost);
-            earlier.ticket == Some(ticket) && is_lost && earlier.excused.is_some()
+    /// Returns the shared leases that this entry's ticket had in a record that was then deleted by
+    /// hand. Nothing shows that the ticket has had its turn any more, so other processes admit it
+    /// again.
+    fn deleted_leases_of_ticket(
+        &self,
+        lock: usize,
+        acquisition: &Acquisition,
+    ) -> impl Iterator<Item = (HolderId, &HandoffLease)> {
+        let ticket = acquisition.ticket;
+        self.locks[lock].acquisitions.iter().filter_map(move |(id, earlier)| {
+            let is_its = ticket.is_some() && earlier.ticket == ticket && earlier.excused.is_some();
+            is_its.then_some((*id, earlier.handoff.as_ref()?))
         })
+    }
+
+    fn has_guard(&self, lock: usize, id: HolderId) -> bool {
+        self.guards.iter().rev().any(|guard| (guard.lock, guard.id) == (lock, id) && !guard.over)
     }
 
     /// Checks a shared lease that has no holder. Unless the lease was lost, its process must have
@@ -210,26 +218,28 @@ impl Checker {
         hosts: &[Host],
         events: &mut Events,
     ) {
-        let held = |number: &usize| {
-            let guard = &self.guards[*number];
-            (guard.lock, guard.id) == (lock, id) && !guard.over
-        };
         let Some(acquisition) = self.locks[lock].acquisitions.get(&id) else { return };
         let Some(handoff) = &acquisition.handoff else { return };
         let group = handoff.group;
         let host = &hosts[group.process];
         let gone = host.incarnation != group.incarnation || host.state != State::Running;
-        let excused = acquisition.excused.is_some()
-            || self.is_ticket_over(Some(acquisition))
-            || self.is_under_ticket_of_lost_lease(lock, acquisition);
-        if gone
-            || handoff.lost
-            || excused
-            || (0..self.guards.len()).rev().any(|number| held(&number))
-        {
+        let excused = acquisition.excused.is_some() || self.is_ticket_over(Some(acquisition));
+        if gone || handoff.lost || excused || self.has_guard(lock, id) {
             return;
         }
-        let since = handoff.left.unwrap_or(acquisition.applied);
+
+        let mut since = handoff.left.unwrap_or(acquisition.applied);
+        for (earlier, lease) in self.deleted_leases_of_ticket(lock, acquisition) {
+            // A lost lease leaves its ticket to expire.
+            if lease.lost {
+                return;
+            }
+            // The group doesn't read the record until its holder has noticed the deletion, or left.
+            // `guards` checks that the holder notices in time.
+            let left = if self.has_guard(lock, earlier) { Some(now) } else { lease.left };
+            since = since.max(left.unwrap_or_default());
+        }
+
         let late_until = host.troubled_until();
         // The process may have failed to delete a ticket, which another process then admitted.
         let opened = acquisition.ticket.and_then(|ticket| self.tickets.opened(ticket));
