@@ -1,6 +1,7 @@
 """A private MinIO bucket and an old CLI, for the scripts that write the old stores."""
 
 import contextlib
+import json
 import os
 import socket
 import subprocess
@@ -45,6 +46,10 @@ def download(key: str) -> dict[str, Any]:
         "metadata": {name.removeprefix(prefix): value for name, value in headers.items() if name.startswith(prefix)},
         "body": body,
     }
+
+
+def print_objects() -> None:
+    print(json.dumps({"objects": [download(key) for key in keys()]}, indent=1))
 
 
 def wait_until(condition: Callable[[], object]) -> None:

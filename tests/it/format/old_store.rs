@@ -9,6 +9,7 @@
 //! process's lease or ticket has expired by then.
 
 mod b2df7ab7;
+mod commit_0141f717;
 mod ede1e8c7;
 
 use std::assert_matches;
@@ -20,7 +21,7 @@ use std::time::{Duration, SystemTime};
 use futures::TryStreamExt;
 use leaselock::clock::{Clock, WallTime};
 use leaselock::inspect::{EndReason, Kind, LockInfo, LockState, Mode};
-use leaselock::once::{Once, Outcome};
+use leaselock::once::{Once, Outcome, Start};
 use leaselock::quorum::Quorum;
 use leaselock::schedule::Schedule;
 use leaselock::status::{Health, PeriodOutcome};
@@ -488,6 +489,33 @@ async fn stored_result(key: &Once) -> Value {
         Ok(Outcome::AlreadyDone(result)) => result,
         other => panic!("{} was not done: {other:?}", key.key()),
     }
+}
+
+/// Asserts that the key's work starts, and lets it fail.
+async fn fail(key: &Once) {
+    let Ok(Start::Run(run)) = key.start().await else { panic!("{} did not start", key.key()) };
+    run.fail("declined").await.expect("releases");
+}
+
+/// Runs `job`, and returns the cursor that it received.
+async fn received(store: &Store, job: &str) -> Option<String> {
+    let job = store.once_per(job, Schedule::parse("10s", None).expect("is valid"));
+    match job.run(async |guard| Ok::<_, Error>(guard.cursor().map(str::to_owned))).await {
+        Ok(Outcome::Ran(cursor)) => cursor,
+        other => panic!("{} did not run: {other:?}", job.key()),
+    }
+}
+
+/// Repairs `name`, and returns the keys that were forgotten.
+async fn forget(store: &Store, name: &str) -> Vec<String> {
+    let plan = store.forget([name]).plan().await.expect("plans");
+    plan.forget(None, None).await.expect("forgets");
+    plan.keys().map(|key| key.name.clone()).collect()
+}
+
+/// Returns the kind of error with which a repair of `name` is refused.
+async fn refusal(store: &Store, name: &str) -> ErrorKind {
+    store.forget([name]).plan().await.expect_err("is refused").kind()
 }
 
 fn value_of(payload: Option<&Payload>) -> Value {

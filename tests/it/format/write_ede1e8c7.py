@@ -11,27 +11,11 @@ Build that CLI, and run this script on Linux, with `curl`, `ip` and `minio` on P
         tests/it/format/write_ede1e8c7.py ../old/target/debug/leaselock > STORE.json
 """
 
-import json
 import os
 import sys
-import time
 
-from old_bucket import Cli, download, empty_bucket, keys
-
-FAIL = ["sh", "-c", "echo 'no such table' >&2; echo '^^^' >&2; exit 3"]
-PERIOD_SECONDS = 10
-
-
-def load(cli: Cli, job: str, *command: str, expect: int = 0) -> None:
-    cli.call("run", "--once-per", f"{PERIOD_SECONDS}s", "--keep-stderr", job, "--", *command, expect=expect)
-
-
-def leave(cursor: int) -> list[str]:
-    return ["sh", "-c", f'echo {cursor} >"$LEASELOCK_CURSOR_FILE"']
-
-
-def wait_for_next_period() -> None:
-    time.sleep(PERIOD_SECONDS - time.time() % PERIOD_SECONDS + 0.5)
+from old_bucket import Cli, empty_bucket, print_objects
+from old_work import FAIL, leave, load, wait_for_next_period
 
 
 def write_cursors(cli: Cli) -> None:
@@ -63,8 +47,7 @@ def main() -> None:
     with empty_bucket():
         write_batches(cli)
         write_cursors(cli)
-        store = {"objects": [download(key) for key in keys()]}
-    print(json.dumps(store, indent=1))
+        print_objects()
 
 
 if __name__ == "__main__":
