@@ -11,6 +11,7 @@
 mod b2df7ab7;
 mod commit_0141f717;
 mod ede1e8c7;
+mod shared;
 
 use std::assert_matches;
 use std::cell::RefCell;
