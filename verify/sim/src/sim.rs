@@ -221,10 +221,10 @@ impl Sim<'_> {
                 running.spawn(forget(store, running.clock.clone(), which));
                 self.step(process);
             }
-            FaultKind::Repair { process, lock: which, cursor, prompt } => {
+            FaultKind::Repair { process, lock: which, kind, prompt } => {
                 let Some(running) = &mut self.processes[process] else { return };
                 let store = running.operator();
-                running.spawn(repair(store, running.clock.clone(), which, cursor, prompt));
+                running.spawn(repair(store, running.clock.clone(), which, kind, prompt));
                 self.step(process);
             }
             FaultKind::Prune { process } => {

@@ -100,7 +100,7 @@ impl Checker {
         }
 
         // The next run either replaces the last output, or continues after it.
-        let cursor = load.left.unwrap_or(load.received);
+        let cursor = load.next_cursor();
         if !is_exact || ![last_name, last_row].contains(&cursor) {
             let what = format!("the cursor is {cursor}, with the outputs {:?}", load.outputs);
             self.violate(now, "outputs named by cursor have each row exactly once", || what);

@@ -86,6 +86,7 @@ impl Checker {
         let write = KeyWrite { lock, process: writer.process, before, after, forgets };
 
         self.judge_plain_holds(now, &write);
+        self.judge_plan_of_repair(now, &write);
         self.note_end_of_period(&write);
         self.judge_repair(now, &write);
         self.judge_change_of_period(now, &write);

@@ -1,15 +1,22 @@
 //! Checks what a repair (`Store::forget`) does to a key.
 //!
-//! - It ends a run only by removing an expired entry, and erases only a success that its plan saw.
+//! - It ends a run only by removing an expired entry.
+//! - It erases only a success that its plan saw, and replaces only a cursor that its plan saw.
+//! - If it names a folder, it never forgets work with a fingerprint, whether that has succeeded,
+//!   failed or crashed. Nothing else refuses a folder.
 //! - It rejects the late success of every earlier run, unless that has a fingerprint (hazard H88).
-//!   A plain `forget` of failed attempts rejects none, which `once` checks.
+//!   A plain `forget` of failed attempts rejects none, which `once` checks, so a repair that follows
+//!   one still has a mark to write.
 //! - It keeps the period of a run that has lost its entry, or no fingerprint could save that run.
+//!   But it never keeps a period that hasn't begun by the operator's clock (hazard H75).
 //! - The cursor that it sets is what the next run receives, whatever earlier runs still do.
 
-use proto::record::EndReason;
+use leaselock::HolderId;
+use proto::record::{EndReason, Record};
 
 use super::Checker;
 use super::ledger::keys::{Output, Repaired, TrackedRun};
+use super::ledger::locks::TrackedLock;
 use super::ledger::repairs::RepairOrder;
 use super::once::KeyWrite;
 use crate::clock::Time;
@@ -19,6 +26,82 @@ impl Checker {
     /// record looks like an unscheduled key's, so a repair may refuse to set its cursor.
     pub(crate) fn has_looked_unscheduled(&self, lock: usize) -> bool {
         self.locks[lock].work.runs.values().any(|run| run.facts.period.is_none())
+    }
+
+    /// Called when a repair of the folder around `lock`, which started at `began`, is refused.
+    pub(crate) fn judge_refused_folder(&mut self, now: Time, lock: usize, began: Time) {
+        let TrackedLock { work, acquisitions, .. } = &self.locks[lock];
+        let has_lasted = |end: Option<Time>| end.is_none_or(|at| at >= began);
+        let had_success = work.recorded.iter().any(|success| has_lasted(success.until));
+        let had_failure = work.failed_attempts() > 0
+            || work.resets.iter().any(|&(failures, at)| failures > 0 && at >= began);
+        let had_run = work.runs.keys().any(|id| has_lasted(acquisitions[id].left));
+
+        if !self.has_fingerprints || !(had_success || had_failure || had_run) {
+            let promise = "a folder is refused only for work with a fingerprint";
+            return self.violate(now, promise, || format!("since {:.6} s", began.as_secs_f64()));
+        }
+        self.counts.add(match had_success {
+            true => "folders refused for a success",
+            false => "folders refused for unfinished work",
+        });
+    }
+
+    /// Called when a repair that names `lock`, and started at `began`, finds nothing to forget.
+    pub(crate) fn judge_empty_plan(&mut self, now: Time, lock: usize, began: Time) {
+        let TrackedLock { work, acquisitions, record: Some(record), .. } = &self.locks[lock] else {
+            return;
+        };
+        let superseded =
+            work.recorded.last().map(|it| it.from).max(work.repaired.map(|repair| repair.at));
+        let is_missed = |id: &HolderId| {
+            work.runs.get(id).is_some_and(|run| Some(run.entered) > superseded)
+                && acquisitions[id].left.is_some_and(|at| at < began)
+        };
+        let missed = lost_holds(record).find(is_missed);
+        if let Some(id) = missed
+            && !self.has_fingerprints
+        {
+            self.violate(now, "a repair finds every run that may still succeed", || id.to_string());
+        }
+    }
+
+    /// Checks that a repair's `write` forgets only what its plan showed, and was allowed to forget.
+    /// Must be called before the ledger notes the write.
+    pub(super) fn judge_plan_of_repair(&mut self, now: Time, write: &KeyWrite<'_>) {
+        let Some(order) = RepairOrder::last_in(write.after).filter(|_| write.forgets) else {
+            return;
+        };
+        let what = || format!("p{}: {order:?}", write.process);
+        let work = &self.locks[write.lock].work;
+        let (cursor, has_failed) = (work.load.next_cursor(), work.failed_attempts() > 0);
+        let has_result = write.before.is_some_and(|before| before.done.is_some());
+
+        if has_result && !order.has_seen_success {
+            self.violate(now, "a repair erases only a success that it has seen", what);
+        }
+        if order.cursor.is_some() && cursor != order.seen_cursor {
+            self.violate(now, "a repair replaces only a cursor that it has seen", what);
+        }
+        if order.names_folder {
+            self.counts.add("keys repaired by their folder");
+            if self.has_fingerprints && (has_result || has_failed) {
+                self.violate(now, "a folder never forgets work with a fingerprint", what);
+            }
+        }
+
+        let has_period = write.before.is_some_and(|before| before.period.is_some());
+        if !has_result && !has_failed && !has_period && order.cursor.is_none() {
+            self.counts.add("lost runs marked after a reset");
+        }
+    }
+
+    /// Called when a repair of `lock` has stopped as busy.
+    pub(crate) fn count_stopped_repair(&mut self, lock: usize, order: RepairOrder) {
+        let cursor = self.locks[lock].work.load.next_cursor();
+        if order.cursor.is_some() && cursor != order.seen_cursor {
+            self.counts.add("rewinds stopped after the cursor had changed");
+        }
     }
 
     /// Checks `write` if it's part of a repair, and notes what it has changed.
@@ -39,11 +122,16 @@ impl Checker {
         }
 
         let erases_result = write.before.is_some_and(|before| before.done.is_some());
-        if erases_result && !order.has_seen_success {
-            self.violate(now, "a repair erases only a success that it has seen", what);
-        }
         let rejects_all = erases_result || order.cursor.is_some();
-        if !rejects_all && self.may_period_succeed_late(write) {
+        // The history's new line is dated by the operator's clock.
+        let is_early =
+            |record: &Record| record.period.as_ref().is_some_and(|it| it.start > line.to);
+        if write.before.is_some_and(is_early) {
+            self.counts.add("periods repaired before their start");
+            if !write.changes_period() {
+                self.violate(now, "a repair keeps no period that hasn't begun", what);
+            }
+        } else if !rejects_all && self.may_period_succeed_late(write) {
             self.counts.add("periods kept by a repair");
             if write.changes_period() {
                 self.violate(now, "a repair keeps a period whose success may still arrive", what);
@@ -65,13 +153,8 @@ impl Checker {
             return false;
         };
         let work = &self.locks[write.lock].work;
-        before.history.iter().any(|hold| {
-            matches!(hold.ended, EndReason::Expired | EndReason::Broken)
-                && work
-                    .runs
-                    .get(&hold.id)
-                    .is_some_and(|run| Some(run.entered) > work.period_changed)
-        })
+        lost_holds(before)
+            .any(|id| work.runs.get(&id).is_some_and(|run| Some(run.entered) > work.period_changed))
     }
 
     /// Checks that `write`, which records the success of `run`, doesn't undo a repair.
@@ -115,4 +198,10 @@ impl Checker {
             _ => "cursors set before the first run",
         });
     }
+}
+
+/// Returns the holds in the history of `record` that expired or were broken.
+fn lost_holds(record: &Record) -> impl Iterator<Item = HolderId> {
+    let holds = record.history.iter();
+    holds.filter(|it| matches!(it.ended, EndReason::Expired | EndReason::Broken)).map(|it| it.id)
 }

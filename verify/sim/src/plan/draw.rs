@@ -111,7 +111,9 @@ impl Plan {
         faults.extend(schedule::crowd_faults(self, &mut rng(25)));
         faults.extend(schedule::slow_table(self, &mut rng(26)));
         faults.extend(schedule::key_faults(self, &mut rng(51)));
-        faults.extend(schedule::repairs(self, &mut rng(52)));
+        let repairs = schedule::repairs(self, &mut rng(52));
+        faults.extend_from_slice(&repairs);
+        faults.extend(schedule::rival_operators(self, &repairs, &mut rng(53)));
         faults.extend(schedule::batch_faults(self, &mut rng(62)));
         faults.extend(schedule::absent_worker(self, &mut rng(64)));
         faults.extend(schedule::survey_faults(self, &mut rng(65)));

@@ -53,8 +53,7 @@ pub(crate) enum FaultKind {
     /// An operator in this process forgets the key at index `lock`.
     Forget { process: usize, lock: usize },
     /// An operator in this process repairs the key at index `lock`, and takes `prompt` to confirm.
-    /// It may set the job's `cursor`, which 0 clears.
-    Repair { process: usize, lock: usize, cursor: Option<u64>, prompt: Duration },
+    Repair { process: usize, lock: usize, kind: RepairKind, prompt: Duration },
     /// The network is faulty for one process, or for all if `process` is `None`.
     Network { process: Option<usize>, length: Duration, network_faults: NetworkFaults },
     /// Like `Network`, but only for the requests in `target`.
@@ -66,6 +65,17 @@ pub(crate) enum FaultKind {
     },
     /// One request has a fault.
     Request(RequestFault),
+}
+
+/// What an operator asks of a repair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RepairKind {
+    /// Forgets the key by its name.
+    Key,
+    /// Forgets the key's folder, which has no other key.
+    Folder,
+    /// Forgets the job by its name, and sets its cursor, which 0 clears.
+    Cursor(u64),
 }
 
 /// The requests that a fault affects.

@@ -68,6 +68,13 @@ pub(crate) struct TrackedLoad {
     pub(crate) left: Option<u64>,
 }
 
+impl TrackedLoad {
+    /// Returns the cursor that the next period receives.
+    pub(crate) fn next_cursor(&self) -> u64 {
+        self.left.unwrap_or(self.received)
+    }
+}
+
 /// The rows from just after a cursor up to `last`, as written by the run with `token`.
 #[derive(Debug)]
 pub(crate) struct Output {

@@ -12,6 +12,10 @@ use proto::record::Record;
 pub(crate) struct RepairOrder {
     /// Whether the repair's plan showed a success.
     pub(crate) has_seen_success: bool,
+    /// The next cursor that the plan showed, or 0 for none.
+    pub(crate) seen_cursor: u64,
+    /// Whether the operator named the key's folder instead of the key.
+    pub(crate) names_folder: bool,
     /// The cursor to set. 0 clears it.
     pub(crate) cursor: Option<u64>,
 }
@@ -23,14 +27,20 @@ impl RepairOrder {
     }
 
     pub(crate) fn parse(reason: &str) -> Option<Self> {
-        let (seen, cursor) = reason.strip_prefix("repair ")?.split_once(' ')?;
-        Some(Self { has_seen_success: seen.parse().ok()?, cursor: cursor.parse().ok() })
+        let mut words = reason.strip_prefix("repair ")?.split(' ');
+        Some(Self {
+            has_seen_success: words.next()?.parse().ok()?,
+            seen_cursor: words.next()?.parse().ok()?,
+            names_folder: words.next()?.parse().ok()?,
+            cursor: words.next()?.parse().ok(),
+        })
     }
 }
 
 impl fmt::Display for RepairOrder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let cursor = self.cursor.map_or_else(|| "-".to_owned(), |cursor| cursor.to_string());
-        write!(f, "repair {} {cursor}", self.has_seen_success)
+        let Self { has_seen_success, seen_cursor, names_folder, cursor } = self;
+        let cursor = cursor.map_or_else(|| "-".to_owned(), |cursor| cursor.to_string());
+        write!(f, "repair {has_seen_success} {seen_cursor} {names_folder} {cursor}")
     }
 }
