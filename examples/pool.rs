@@ -4,9 +4,9 @@
 //! records, so it can serve a busy service. Create one pool per process, and share it between
 //! tasks. Every process must use the same names.
 //!
-//! The timeout works like a lock's: once it has passed, no new try starts, but a try in flight
-//! finishes. A short timeout leaves time for only a few tries, so a call can be refused while some
-//! permits are free.
+//! A call tries at least three permits, unless the store fails. After that, the timeout works like
+//! a lock's: once it has passed, no new try starts, but a try in flight finishes. A short timeout
+//! leaves time for only a few tries, so a call can be refused while some permits are free.
 //!
 //! Run with `cargo run --example pool`.
 
@@ -19,6 +19,8 @@ use tokio::task::JoinSet;
 /// The timeout of one try. With zero, a try would keep retrying a failing store, whatever the
 /// pool's timeout.
 const ONE_TRY: Duration = Duration::from_millis(1);
+/// How many permits to try before the timeout counts. One busy permit can use up a short timeout.
+const MIN_TRIES: usize = 3;
 /// The average delay between rounds. Each round of a full pool reads every permit's record.
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -61,6 +63,7 @@ impl Pool {
         let now = || self.store.clock().now().boot;
         let began = now();
         let time_left = || timeout.saturating_sub(now().since(began));
+        let mut tries = 0;
         loop {
             for index in self.start_round() {
                 self.released().retain(|released| *released != index);
@@ -69,8 +72,13 @@ impl Pool {
                     Ok(guard) => return Ok((index, guard)),
                     Err(error) => error,
                 };
-                let is_refusal = error.kind() == ErrorKind::Busy || error.is_transient();
-                if !is_refusal || time_left().is_zero() {
+                tries += 1;
+
+                let is_busy = error.kind() == ErrorKind::Busy;
+                // A failing store gets no extra tries, because each can take seconds.
+                let owes_a_try = is_busy && tries < MIN_TRIES.min(self.locks.len());
+                let can_wait = (is_busy || error.is_transient()) && !time_left().is_zero();
+                if !owes_a_try && !can_wait {
                     return Err(error);
                 }
             }

@@ -6,8 +6,9 @@
 //
 // Create one pool per process, and share it between calls. Every process must use the same names.
 //
-// The timeout works like a lock's: once it has passed, no new try starts, but a try in flight finishes. A short timeout
-// leaves time for only a few tries, so a call can be refused while some permits are free.
+// A call tries at least three permits, unless the store fails. After that, the timeout works like a lock's: once it has
+// passed, no new try starts, but a try in flight finishes. A short timeout leaves time for only a few tries, so a call
+// can be refused while some permits are free.
 import { setTimeout } from "node:timers/promises";
 
 import { BusyError, UnavailableError } from "leaselock";
@@ -16,6 +17,8 @@ import { BusyError, UnavailableError } from "leaselock";
 
 /** The timeout of one try. With 0, a try would keep retrying a failing store, whatever the pool's timeout. */
 const ONE_TRY_MS = 1;
+/** How many permits to try before the timeout counts. One busy permit can use up a short timeout. */
+const MIN_TRIES = 3;
 /** The average delay between rounds. Each round of a full pool reads every permit's record. */
 const PAUSE_MS = 500;
 
@@ -34,16 +37,20 @@ export class Pool {
    * Runs `work` under any free permit, as `Lock.run` does.
    *
    * After `timeoutMs`, rejects with the last try's error: a `BusyError` if that permit was busy, or an
-   * `UnavailableError`.
+   * `UnavailableError`. The timeout is required, because a full pool can starve a caller.
    *
    * @template T
    * @param {(guard: Guard) => T | PromiseLike<T>} work
-   * @param {CallOptions} [options]
+   * @param {CallOptions & { timeoutMs: number }} options
    * @returns {Promise<T>}
    */
-  async run(work, { timeoutMs = Infinity, signal } = {}) {
-    if (typeof timeoutMs !== "number" || !(timeoutMs >= 0)) throw new RangeError("timeoutMs must be 0 or more");
+  async run(work, options) {
+    if (typeof options?.timeoutMs !== "number" || !(options.timeoutMs >= 0)) {
+      throw new RangeError("a pool needs a timeoutMs of 0 or more, as in pool.run(work, { timeoutMs: 100 })");
+    }
+    const { timeoutMs, signal } = options;
     const deadline = performance.now() + timeoutMs;
+    let tries = 0;
     let hasStarted = false;
     /** @param {Guard} guard */
     const start = (guard) => {
@@ -59,7 +66,12 @@ export class Pool {
         } catch (error) {
           // The work can throw these errors too, and must not run twice.
           const isRefusal = !hasStarted && (error instanceof BusyError || error instanceof UnavailableError);
-          if (!isRefusal || performance.now() >= deadline) throw error;
+          if (!isRefusal) throw error;
+
+          tries += 1;
+          // A failing store gets no extra tries, because each can take seconds.
+          const owesATry = error instanceof BusyError && tries < Math.min(MIN_TRIES, this.#locks.length);
+          if (!owesATry && performance.now() >= deadline) throw error;
         } finally {
           if (hasStarted) this.#released.add(lock);
         }

@@ -18,11 +18,18 @@ const HOLDER = `
   await new Pool([open(process.argv[1]).lock("pool/0", { ttlMs: 10_000 })]).run(async () => {
     console.log("holding");
     await text(process.stdin);
-  });
+  }, { timeoutMs: 0 });
 `;
 
 const poolOf = (store, length) => new Pool(Array.from({ length }, (_, number) => store.lock(`pool/${number}`)));
 const nameOf = (guard) => guard.name;
+
+/** Returns a pool, and a function that counts the tries of each permit that the pool has tried. */
+function watchedPool(t, store, length) {
+  const locks = Array.from({ length }, (_, number) => store.lock(`pool/${number}`));
+  const runs = locks.map((lock) => t.mock.method(lock, "run"));
+  return [new Pool(locks), () => runs.map((run) => run.mock.callCount()).filter((count) => count > 0)];
+}
 
 test("the last permit comes first, and the others at random", async (t) => {
   const [store, other] = twoProcesses(t);
@@ -67,10 +74,40 @@ test("a full pool times out or aborts, and keeps no permit", async (t) => {
     assert.ok(waitedMs >= 1000 && waitedMs < 6000, `${waitedMs} ms`);
 
     const signal = AbortSignal.timeout(100);
-    await assert.rejects(pool.run(never, { signal }), (error) => error === signal.reason);
+    await assert.rejects(pool.run(never, { ...PATIENT, signal }), (error) => error === signal.reason);
   });
   await everything.run(() => {}, { timeoutMs: 0 });
   assert.match(await pool.run(nameOf, { timeoutMs: 0 }), /^pool\/[01]$/);
+});
+
+test("a call gets past two busy permits after its timeout", async (t) => {
+  const [store, other] = twoProcesses(t);
+  const pool = poolOf(store, 3);
+  for (let round = 0; round < 10; round++) {
+    // The pool starts with its last permit, so its first try always fails.
+    const last = await pool.run(nameOf, PATIENT);
+    const [busy, free] = ["pool/0", "pool/1", "pool/2"].filter((name) => name !== last);
+    assert.equal(await other.lockAll([last, busy]).run(() => pool.run(nameOf, { timeoutMs: 0 })), free);
+  }
+});
+
+test("a full pool is tried three times, but no permit twice", async (t) => {
+  const [store, other] = twoProcesses(t);
+  await other.lockAll(Array.from({ length: 8 }, (_, number) => `pool/${number}`)).run(async () => {
+    for (const length of [1, 2, 8]) {
+      const [pool, tries] = watchedPool(t, store, length);
+      await assert.rejects(pool.run(never, { timeoutMs: 0 }), withCode("Busy"));
+      assert.deepEqual(tries(), [1, 1, 1].slice(0, length));
+    }
+  });
+});
+
+test("a failing store gets no try after the timeout", async (t) => {
+  const fake = fakeStore(t);
+  const [pool, tries] = watchedPool(t, fake.store, 8);
+  fake.startOutage();
+  await assert.rejects(pool.run(never, { timeoutMs: 0 }), withCode("Unavailable"));
+  assert.deepEqual(tries(), [1]);
 });
 
 test("work that throws a BusyError isn't repeated, and is recorded as failed", async (t) => {
@@ -96,6 +133,12 @@ test("a lost lease reaches the work", async (t) => {
 
 test("an empty pool is refused", () => {
   assert.throws(() => new Pool([]), RangeError);
+});
+
+test("a call without a timeout is refused", async (t) => {
+  const pool = poolOf(open(directory(t)), 1);
+  for (const options of [undefined, {}, { signal: t.signal }])
+    await assert.rejects(pool.run(never, options), RangeError);
 });
 
 test("a timeout that isn't a number of 0 or more is refused", async (t) => {

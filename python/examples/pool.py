@@ -8,8 +8,9 @@
 
 Create one pool per process, and share it between threads and tasks. Every process must use the same names.
 
-The timeout works like a lock's: once it has passed, no new try starts, but a try in flight finishes. A short timeout
-leaves time for only a few tries, so a call can be refused while some permits are free.
+A call tries at least three permits, unless the store fails. After that, the timeout works like a lock's: once it has
+passed, no new try starts, but a try in flight finishes. A short timeout leaves time for only a few tries, so a call can
+be refused while some permits are free.
 """
 
 from __future__ import annotations
@@ -24,6 +25,8 @@ import leaselock
 
 #: The timeout of one try, in seconds. With 0, a try would keep retrying a failing store, whatever the pool's timeout.
 ONE_TRY = 0.001
+#: How many permits to try before the timeout counts. One busy permit can use up a short timeout.
+MIN_TRIES = 3
 #: The average delay between rounds, in seconds. Each round of a full pool reads every permit's record.
 PAUSE = 0.5
 
@@ -61,24 +64,33 @@ class Pool:
             self._released[guard.name] = None
 
     def _acquire(self, deadline: float) -> leaselock.Guard:
+        tries = 0
         while True:
             for lock in self._start_round():
                 try:
                     return lock.acquire(timeout=ONE_TRY)
-                except (leaselock.Timeout, leaselock.Unavailable):
-                    if time.monotonic() >= deadline:
+                except (leaselock.Timeout, leaselock.Unavailable) as error:
+                    tries += 1
+                    if self._should_give_up(error, tries, deadline):
                         raise
             time.sleep(pause_before(deadline))
 
     async def _acquire_async(self, deadline: float) -> leaselock.Guard:
+        tries = 0
         while True:
             for lock in self._start_round():
                 try:
                     return await lock.acquire_async(timeout=ONE_TRY)
-                except (leaselock.Timeout, leaselock.Unavailable):
-                    if time.monotonic() >= deadline:
+                except (leaselock.Timeout, leaselock.Unavailable) as error:
+                    tries += 1
+                    if self._should_give_up(error, tries, deadline):
                         raise
             await asyncio.sleep(pause_before(deadline))
+
+    def _should_give_up(self, error: Exception, tries: int, deadline: float) -> bool:
+        # A failing store gets no extra tries, because each can take seconds.
+        owes_a_try = isinstance(error, leaselock.Timeout) and tries < min(MIN_TRIES, len(self._locks))
+        return not owes_a_try and time.monotonic() >= deadline
 
     def _start_round(self) -> Iterator[leaselock.Lock]:
         """Yields our last permit, then the others in random order.

@@ -52,6 +52,23 @@ def use(request):
     return use
 
 
+@pytest.fixture
+def tries(monkeypatch):
+    """The names of the locks that the test has tried to acquire, in order."""
+    names = []
+
+    def recording(acquire):
+        def record(lock, *arguments, **options):
+            names.append(lock.name)
+            return acquire(lock, *arguments, **options)
+
+        return record
+
+    for method in ("acquire", "acquire_async"):
+        monkeypatch.setattr(leaselock.Lock, method, recording(getattr(leaselock.Lock, method)))
+    return names
+
+
 def test_last_permit_comes_first_and_the_others_at_random(pool_of, use, store):
     second_choices = set()
     for _ in range(10):
@@ -107,6 +124,33 @@ def test_full_pool_times_out_and_keeps_no_permit(pool_of, use, store):
         assert 1 <= time.monotonic() - began < 1 + BEYOND_STALL
     everything.acquire(timeout=0).release()
     assert use(pool, timeout=0) in ("pool/0", "pool/1")
+
+
+def test_call_gets_past_two_busy_permits_after_its_timeout(pool_of, use, store):
+    pool = pool_of(store, 3)
+    for _ in range(10):
+        # The pool starts with its last permit, so its first try always fails.
+        last = use(pool)
+        busy, free = {"pool/0", "pool/1", "pool/2"} - {last}
+        with store.lock_all([last, busy]):
+            assert use(pool, timeout=0) == free
+
+
+@pytest.mark.parametrize(("size", "expected"), [(1, 1), (2, 2), (8, 3)])
+def test_full_pool_is_tried_three_times_but_no_permit_twice(pool_of, use, store, tries, size, expected):
+    with store.lock_all([f"pool/{number}" for number in range(size)]):
+        tries.clear()
+        with pytest.raises(leaselock.Timeout):
+            use(pool_of(store, size), timeout=0)
+    assert len(tries) == len(set(tries)) == expected
+
+
+def test_failing_store_gets_no_try_after_the_timeout(pool_of, use, tries):
+    with FakeStore() as fake:
+        fake.start_outage()
+        with pytest.raises(leaselock.Unavailable):
+            use(pool_of(fake.store, 8), timeout=0)
+    assert len(tries) == 1
 
 
 def test_error_of_the_work_is_raised_and_recorded(pool_of, use, store):

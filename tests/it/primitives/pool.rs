@@ -5,13 +5,14 @@
 mod example;
 
 use std::collections::HashSet;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use example::Pool;
 use futures::future::{join_all, pending};
 use leaselock::clock::Clock;
 use leaselock::{Break, Error, ErrorKind, Result, Store};
-use leaselock_test_support::bucket::Line;
+use leaselock_test_support::bucket::{Line, RequestOutcome};
 use leaselock_test_support::timing::{ms, seconds};
 use leaselock_test_support::world::World;
 
@@ -84,6 +85,42 @@ async fn full_pool_times_out_and_keeps_no_permit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn call_gets_past_two_busy_permits_after_its_timeout() {
+    let world = World::new().with_round_trip(ms(60));
+    let (store, other) = (world.process().await, world.process().await);
+    let pool = pool_of(&store, 3);
+    for _ in 0..10 {
+        // The pool starts with its last permit, so its first try always fails.
+        let last = use_permit(&pool, PATIENCE).await.expect("has room");
+        let mut busy = vec!["pool/0", "pool/1", "pool/2"];
+        let free = busy.remove(usize::from(last == "pool/0"));
+        let taken = other.lock_all(busy).acquire().await.expect("is free");
+        assert_eq!(use_permit(&pool, ms(10)).await.expect("has room"), free);
+        taken.release().await.expect("releases");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_pool_refuses_after_three_permits() {
+    for (size, tries) in [(1, 1), (2, 2), (8, 3)] {
+        let world = World::new();
+        let names = (0..size).map(|number| format!("pool/{number}"));
+        let _taken = world.process().await.lock_all(names).acquire().await.expect("is free");
+        let pool = pool_of(&world.process().await, size);
+
+        let (sender, keys) = mpsc::channel();
+        world.bucket.on_request(move |request| {
+            sender.send(request.key.to_string()).ok();
+            RequestOutcome::Plain
+        });
+        let error = use_permit(&pool, Duration::ZERO).await.expect_err("is full");
+        assert_eq!(error.kind(), ErrorKind::Busy);
+        let tried: HashSet<_> = keys.try_iter().filter(|key| key.starts_with("pool/")).collect();
+        assert_eq!(tried.len(), tries, "{tried:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn hanging_store_delays_a_call_no_longer_than_with_a_plain_lock() {
     let world = World::new();
     let (store, connection) = world.process_with_connection().await;
@@ -94,7 +131,7 @@ async fn hanging_store_delays_a_call_no_longer_than_with_a_plain_lock() {
     let began = world.clock.now().boot;
     store.lock("plain").acquire_timeout(ms(100)).await.expect_err("hangs");
     let plain = world.clock.now().boot.since(began);
-    let error = use_permit(&pool_of(&store, 1), ms(100)).await.expect_err("hangs");
+    let error = use_permit(&pool_of(&store, 64), ms(100)).await.expect_err("hangs");
     let waited = world.clock.now().boot.since(began) - plain;
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(waited <= plain + ms(100), "{waited:?} against {plain:?}");
