@@ -23,5 +23,5 @@ def append(day, rows, *, guard):
         write_deltalake(table, rows, mode="append", commit_properties=mark)
 
 
-with store.read_lock("orders"):
+with store.write_lock("orders"):
     append(day, orders)

@@ -2,8 +2,7 @@
 # table. Follow the rules in docs/tasks/tables.md.
 #
 # Pass your own function to these helpers, and open the table inside that function. Clean up with the same tool that
-# writes the table, because another tool may mistake live files for garbage. Despite the name, it's the writers that
-# call `read_lock` here.
+# writes the table, because another tool may mistake live files for garbage.
 #
 # A frozen writer, for example in a suspended virtual machine, loses its lease. When it wakes up, it finishes its work,
 # however long that takes, and then commits files that may have been deleted. That's why `maintain` checks the lock's
@@ -16,16 +15,15 @@
 #   within minutes once a later hold has gone wrong.
 # - If the maintenance job is frozen, it resumes deleting when it wakes up, even though writers may hold the lock by
 #   then.
-# - `rewrite` doesn't check the history, so a frozen writer can still commit after a rollback.
+# - `write` doesn't check the history, so a frozen writer can still commit after a rollback.
 #
 # So set your tool's minimum age above LONGEST_JOB too, and call `guard.check()` before each commit. Both the minimum
 # age and LONGEST_JOB must exceed the job's whole duration, not just its freeze. Otherwise a cleanup can delete the
 # first files of a job that has woken up and is still writing. For a job that never ends, such as a consumer, use the
 # longest time it holds the lock.
 #
-# From the shell, use `leaselock run --shared orders` in place of `append`, and `leaselock run --exclusive orders` for
-# everything else. Unlike `maintain`, this doesn't check the history for a frozen writer. Set `--wait` on a scheduled
-# vacuum or compaction, so that calls don't pile up, but not on an append.
+# From the shell, use `leaselock run --exclusive orders`. Unlike `maintain`, this doesn't check the history for a frozen
+# writer. Set `--wait` on a scheduled vacuum or compaction, so that calls don't pile up, but not on an append.
 
 import os
 from datetime import datetime, timedelta, timezone
@@ -38,14 +36,8 @@ store = leaselock.open(os.environ["LEASELOCK_STORE"])
 LONGEST_JOB = timedelta(hours=6)
 
 
-def append(change_table):
-    """Only for appending to an existing table in Delta Lake, Iceberg or Lance."""
-    with store.read_lock("orders"):
-        change_table()
-
-
-def rewrite(change_table):
-    """For every other change, such as an overwrite, a rollback or an append in another tool."""
+def write(change_table):
+    """For changing rows, as with an append, an overwrite or a rollback."""
     with store.write_lock("orders"):
         change_table()
 

@@ -29,7 +29,7 @@ class Format:
     #: How the `read` job's output starts after the two jobs have collided.
     damaged = "damaged"
     #: Maps each job to the recipe function that runs it.
-    functions = {"write": "append", "maintain": "maintain"}
+    functions = {"write": "write", "maintain": "maintain"}
 
 
 class Delta(Format):
@@ -90,7 +90,6 @@ class Lance(Format):
 class Icechunk(Format):
     #: Use large chunks, because Icechunk inlines small ones in its manifests instead of writing separate files.
     CHUNK = 1000
-    functions = {"write": "rewrite", "maintain": "maintain"}
 
     def repository(self):
         import icechunk
@@ -132,7 +131,7 @@ class IcechunkRollback(Icechunk):
     #: The rollback runs last, so it also removes the writer's value.
     whole = (1,)
     damaged = "damaged (1, 2, 9)"
-    functions = {"write": "rewrite", "maintain": "rewrite"}
+    functions = {"write": "write", "maintain": "write"}
 
     def create(self):
         import zarr
@@ -206,7 +205,6 @@ class IcechunkShift(IcechunkRollback):
 
 class DuckLake(Format):
     CATALOG = "sqlite:///catalog"
-    functions = {"write": "rewrite", "maintain": "maintain"}
 
     def create(self):
         import ducklake
@@ -241,7 +239,6 @@ class Iceberg(Format):
     """Maintenance expires the first snapshot while the writer rolls back to it."""
 
     paused_job = "maintain"
-    functions = {"write": "rewrite", "maintain": "maintain"}
 
     def catalog(self):
         from pyiceberg.catalog.sql import SqlCatalog
@@ -294,9 +291,8 @@ def run_job(name, job, locking):
 
     if locking == "without history":
         orders.may_still_write = lambda _: False
-    function = "append" if locking == "all shared" else FORMATS[name].functions[job]
     try:
-        getattr(orders, function)(work)
+        getattr(orders, FORMATS[name].functions[job])(work)
         print("done")
     except leaselock.Lost:
         print("lost")

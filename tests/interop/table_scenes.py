@@ -9,20 +9,25 @@ import contextlib
 import http.client
 import io
 import multiprocessing
+import os
 import re
 import signal
+import subprocess
 import sys
 import threading
+import uuid
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from unittest import mock
 from urllib.parse import urlsplit
 
 from checks import PATIENCE, changed, expect, wait_for
 
 
 class Relay(ThreadingHTTPServer):
-    """A proxy for the emulator that can hold back one upload, or lose the response to one write."""
+    """A proxy for the emulator that can hold back one upload, lose the response to one write, or ignore conditions."""
 
     request_queue_size = 128
 
@@ -33,6 +38,8 @@ class Relay(ThreadingHTTPServer):
         self.mutex = threading.Lock()
         self.hold_next_upload(None)
         self.lost_answer = None
+        #: A write whose path contains one of these strings loses its `If-None-Match`, as on a server that ignores it.
+        self.unconditional = set()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def handle_error(self, request, client_address):
@@ -92,6 +99,8 @@ class Forward(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.on_request(self.command, self.path)
         del self.headers["Expect"]
+        if self.command == "PUT" and any(part in self.path for part in self.server.unconditional):
+            del self.headers["If-None-Match"]
         emulator = http.client.HTTPConnection(self.server.emulator)
         emulator.request(self.command, self.path, body, dict(self.headers))
         response = emulator.getresponse()
@@ -130,10 +139,11 @@ def job(code, variables):
         raise RuntimeError(f"{type(error).__name__}: {error}") from error
 
 
-def start_job(code, variables):
+def start_job(code, variables, **environment):
     """Starts a job in its own process, so that it can be killed without killing a worker. Returns the process."""
     process = multiprocessing.get_context("spawn").Process(target=job, args=(code, variables))
-    process.start()
+    with mock.patch.dict(os.environ, environment):
+        process.start()
     return process
 
 
@@ -152,6 +162,11 @@ def elsewhere(code, name):
 def on_table(code, name):
     """Rewrites a recipe for the `orders` table to use the table `name`, with its own lock."""
     return re.sub(r'(?<=["/.])orders(?=(\.lance)?")', name, code)
+
+
+def sharing(code):
+    """Rewrites a recipe to write under the shared lock."""
+    return changed(code, r"with store\.write_lock", "with store.read_lock")
 
 
 def kind_of(error):
@@ -288,9 +303,29 @@ class Scenes:
             expect(self.overtake(code, f"/{table}/", slow, fast, is_naive=is_naive), [None, None], "errors")
             return sorted(lance.dataset(f"{self.lake}/{table}").to_table()["id"].to_pylist())
 
-        naive = changed(elsewhere(code, "events"), r"store\.once.*", "")
-        expect(ids_after(naive, "naive-events.lance", is_naive=True), [1], "first appends without `once`")
+        naive = sharing(elsewhere(code, "events"))
+        expect(ids_after(naive, "naive-events.lance", is_naive=True), [1], "first appends under the shared lock")
         expect(ids_after(code, "events.lance"), [1, 2], "first appends")
+
+    def lance_ignored_conditions(self, code):
+        """Two appends choose the same table version. Unless the server refuses it, the later commit wins."""
+        import lance
+        import polars
+
+        def ids_after(code, table, is_naive=False):
+            path = f"{self.lake}/{table}.lance"
+            lance.write_dataset(polars.DataFrame({"id": [1]}), path)
+            slow, fast = ({"orders": polars.DataFrame({"id": [number]})} for number in (2, 3))
+            code = code.replace("events", table)
+            errors = self.overtake(code, f"/{table}.lance/_versions/", slow, fast, is_naive=is_naive)
+            expect(errors, [None, None], "errors")
+            return sorted(lance.dataset(path).to_table()["id"].to_pylist())
+
+        self.relay.unconditional = {"/unsafe.lance/", "/naive-unsafe.lance/"}
+        expect(ids_after(code, "unsafe"), [1, 2, 3], "unconditional commits")
+        shared = sharing(code)
+        expect(ids_after(shared, "naive-unsafe", is_naive=True), [1, 2], "unconditional commits under the shared lock")
+        expect(ids_after(shared, "atomic", is_naive=True), [1, 2, 3], "atomic commits under the shared lock")
 
     def lance_empty_first_input(self, code):
         import lance
@@ -327,7 +362,7 @@ class Scenes:
             return [kind_of(error) for error in errors], rows
 
         # Both jobs succeed, but the fast job's column is dropped from the table.
-        naive = changed(elsewhere(code, "events"), r"if not .*\n(    .*\n)+", "")
+        naive = sharing(elsewhere(code, "events"))
         lost = outcome(naive, "naive-events", "cost", is_naive=True)
         expect(lost, ([None, None], [(1, 10), (2, None)]), "two creators")
         expect(outcome(code, "events", "cost"), ([None, "SchemaMismatchError"], [(1, 10)]), "different schemas")
@@ -346,9 +381,61 @@ class Scenes:
             )
             return [kind_of(error) for error in errors]
 
-        shared = changed(code, 'mode="append"', 'mode="append", schema_mode="merge"')
-        expect(errors_of(shared, "naive-wider", is_naive=True), ["CommitFailedError", None], "under the shared lock")
-        expect(errors_of(changed(shared, "read_lock", "write_lock"), "wider"), [None, None], "under the exclusive lock")
+        wider = changed(code, 'mode="append"', 'mode="append", schema_mode="merge"')
+        errors = errors_of(sharing(wider), "naive-wider", is_naive=True)
+        expect(errors, ["CommitFailedError", None], "under the shared lock")
+        expect(errors_of(wider, "wider"), [None, None], "under the exclusive lock")
+
+    def delta_shared_appends(self, code):
+        """Where commits are atomic, an append under the shared lock can overtake another without replacing it."""
+        import polars
+        from deltalake import write_deltalake
+
+        write_deltalake(f"{self.lake}/atomic", polars.DataFrame({"id": [1]}))
+        slow, fast = ({"orders": polars.DataFrame({"id": [number]})} for number in (2, 3))
+        shared = sharing(code.replace("events", "atomic"))
+        expect(self.overtake(shared, "/atomic/_delta_log/", slow, fast, is_naive=True), [None, None], "errors")
+        expect(self.delta_ids("atomic"), [1, 2, 3], "atomic commits under the shared lock")
+
+    def overtake_at_rename(self, code, lock, slow, fast, *, is_naive):
+        """Like `overtake`, for a Delta table in a directory whose commits are plain renames. Returns the exit codes."""
+        import leaselock
+
+        library, marker = Path(self.share, "held_rename.so"), Path(self.share, "held-rename")
+        source = Path(__file__).with_name("held_rename.c")
+        subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
+        environment = {"MOUNT_ALLOW_UNSAFE_RENAME": "true", "LEASELOCK_STORE": f"{self.lake}/locks"}
+        inspect = leaselock.open(f"{self.lake}/locks").write_lock(lock).inspect
+
+        with contextlib.ExitStack() as stack:
+            first = start_job(code, slow, **environment, LD_PRELOAD=str(library), HELD_RENAME=str(marker))
+            stack.callback(first.kill)
+            wait_for("the rename", lambda: marker.exists() or not first.is_alive())
+            assert marker.exists(), "the commit was no rename"
+            second = start_job(code, fast, **environment)
+            stack.callback(second.kill)
+            wait_for("the second job", lambda: not second.is_alive() or (not is_naive and inspect()["waiters"]))
+            marker.unlink()
+            first.join(PATIENCE)
+            second.join(PATIENCE)
+            return [first.exitcode, second.exitcode]
+
+    def delta_unsafe_rename(self, code):
+        """Two appends choose the same table version, and the later rename replaces the earlier commit."""
+        import polars
+        from deltalake import write_deltalake
+
+        def ids_after(code, is_naive=False):
+            table = f"renamed-{uuid.uuid4().hex}"
+            path = f"{self.share}/{table}"
+            write_deltalake(path, polars.DataFrame({"id": [1]}))
+            code = on_table(code.replace("events", "orders"), table).replace(f"{self.lake}/{table}", path)
+            slow, fast = ({"orders": polars.DataFrame({"id": [n]}), "day": f"{table}-{n}"} for n in (2, 3))
+            expect(self.overtake_at_rename(code, table, slow, fast, is_naive=is_naive), [0, 0], "exit codes")
+            return sorted(polars.read_delta(path)["id"])
+
+        expect(ids_after(code), [1, 2, 3], "unsafe renames")
+        expect(ids_after(sharing(code), is_naive=True), [1, 2], "unsafe renames under the shared lock")
 
     def delta_late_write(self, code):
         """A job loses its lock between reading and writing, and the next holder adds a row."""
@@ -674,7 +761,7 @@ class Scenes:
 
         # The exclusive lock keeps other writers out until the commit has returned.
         expect(outcome(code, "alone", is_followed=False), (None, [1]), "a lost answer under the lock")
-        naive = changed(code, "write_lock", "read_lock")
+        naive = sharing(code)
         expect(outcome(naive, "followed", is_followed=True), ("ConflictError", [1, 2]), "a lost answer without turns")
 
     def zarr_remembered_listing(self, code):
@@ -705,7 +792,7 @@ class Scenes:
             expect(self.overtake(code, f"/{group}/counts/", slow, fast, is_naive=is_naive), [None, None], "errors")
             return zarr.open_array(path)[:].tolist()
 
-        naive = changed(elsewhere(code, "visits"), "write_lock", "read_lock")
+        naive = sharing(elsewhere(code, "visits"))
         expect(counts_after(naive, "naive-visits.zarr", is_naive=True), [10, 0], "two chunks without turns")
         expect(counts_after(code.replace("visits", "sharded"), "sharded.zarr"), [10, 20], "two chunks")
 

@@ -300,7 +300,7 @@ def test_calls_with_their_own_work_lose_it_only_if_they_give_up(site):
     host.stub("append")
 
     def append(hour, *options):
-        return host.start("leaselock", "run", "--shared", *options, "orders", "--", "./append", hour)
+        return host.start("leaselock", "run", "--exclusive", *options, "orders", "--", "./append", hour)
 
     with host.held("--exclusive", "orders"):
         waiting = [append("01"), append("02")]

@@ -17,7 +17,7 @@ import pytest
 
 import leaselock
 import maintenance_jobs
-from checks import PATIENCE, ROOT, wait_for
+from checks import PATIENCE, ROOT, changed, wait_for
 from maintenance_jobs import FORMATS, IcechunkRollback
 
 RECIPE = ROOT / "docs/recipes/maintain_table.py"
@@ -39,7 +39,10 @@ class Scene:
 
     def __enter__(self):
         (self.folder / "locks").mkdir()
-        (self.folder / "orders.py").write_text(RECIPE.read_text())
+        code = RECIPE.read_text()
+        if self.locking == "shared writes":
+            code = changed(code, r"with store\.write_lock", "with store.read_lock")
+        (self.folder / "orders.py").write_text(code)
         self.expect(self.start("create", "no lock"), "done")
         self.paused = self.start(self.paused_job, self.locking)
         self.expect(self.paused, "paused")
@@ -93,15 +96,18 @@ def test_without_a_lock(name, tmp_path):
 
 @pytest.mark.parametrize("name", REWRITES)
 def test_beside_a_rewrite_that_shares_the_lock(name, tmp_path):
-    with Scene(name, "all shared", tmp_path) as scene:
+    with Scene(name, "shared writes", tmp_path) as scene:
         scene.expect(scene.start_other(), "done")
         scene.resume("done")
         scene.expect_table(FORMATS[name].damaged)
 
 
-@pytest.mark.parametrize("name", FORMATS)
-def test_beside_a_slow_job(name, tmp_path):
-    with Scene(name, "recipe", tmp_path) as scene:
+@pytest.mark.parametrize(
+    ("name", "locking"),
+    [*((name, "recipe") for name in FORMATS), ("Delta", "shared writes"), ("Lance", "shared writes")],
+)
+def test_beside_a_slow_job(name, locking, tmp_path):
+    with Scene(name, locking, tmp_path) as scene:
         other = scene.start_other()
         scene.await_waiter()
         scene.resume("done")

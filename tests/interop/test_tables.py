@@ -25,13 +25,19 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 from markdown_blocks import blocks_tested_by
 
+from checks import ROOT
 from recipe_packages import FILES, code_in
 from table_scenes import Relay, Scenes
 
 MERGE = "".join(block.code for block in blocks_tested_by(__file__, "tasks/tables.md"))
+#: An append through the helper of maintain_table.py.
+MAINTAINED_APPEND = f"""{(ROOT / "docs/recipes/maintain_table.py").read_text()}
+from deltalake import write_deltalake
+write(lambda: write_deltalake("s3://lake/orders", orders, mode="append"))
+"""
 #: Each recipe's programs.
 RECIPES = {
-    "Delta": [MERGE, *map(code_in, ["delta_append.py", "delta_append_once.py", "delta_load.py"])],
+    "Delta": [MERGE, *map(code_in, ["delta_append.py", "delta_append_once.py", "delta_load.py"]), MAINTAINED_APPEND],
     **{
         title: [code_in(name) for name in FILES[title]]
         for title in ["Airflow", "DuckDB", "Iceberg", "Icechunk", "Lance", "Zarr", "polars"]
@@ -46,6 +52,10 @@ SCENES = {
         (Scenes.delta_creators, 1),
         (Scenes.delta_empty_first_input, 1),
         (Scenes.delta_appends_that_add_a_column, 1),
+        (Scenes.delta_shared_appends, 1),
+        (Scenes.delta_unsafe_rename, 1),
+        (Scenes.delta_unsafe_rename, 2),
+        (Scenes.delta_unsafe_rename, 4),
         (Scenes.delta_commit_that_times_out, 1),
         (Scenes.delta_retry_under_once, 2),
         (Scenes.delta_late_commit_under_once, 2),
@@ -64,6 +74,7 @@ SCENES = {
         (Scenes.lance_lost_answer, 0),
         (Scenes.lance_late_commit, 0, 1),
         (Scenes.lance_first_appends, 2),
+        (Scenes.lance_ignored_conditions, 2),
         (Scenes.lance_empty_first_input, 2),
     ],
     "Zarr": [(Scenes.zarr_chunks_of_one_shard, 0), (Scenes.zarr_remembered_listing, 0)],
@@ -196,7 +207,7 @@ def table(title, blocks, lake, share, relay, subtests):
         tested = {0}.union(*(indexes for _, *indexes in scenes))
         assert tested == set(range(len(blocks))), f"{title} has an untested block"
         for scene, *indexes in scenes:
-            with subtests.test(scene.__name__):
+            with subtests.test(scene.__name__, programs=indexes):
                 scene(Scenes(lake, share, relay, workers), *(blocks[index] for index in indexes))
 
 
