@@ -5,15 +5,15 @@
 
     --proxy PROGRAM      an existing build of fault-proxy
     --python DIRECTORY   a directory from which Python can import an existing build of the package
-    --seconds N          how long to measure each of the four rows (default: 60)
+    --seconds N          how long to measure each of the five rows (default: 60)
 
 Each of 8 processes gets three calls a second, at random times (a Poisson process), and serves each on its own thread.
-A call asks for one permit with a timeout of 0.1 s, and holds it for 0.2 s. The store is ministack, behind a proxy that
-delays each request by 60 ms, and accepts 15 writes a second to one object.
+A call asks for one permit with a timeout of 0.1 s, and holds it for 0.2 s, or for 1 s in the last row. The store is
+ministack, behind a proxy that delays each request by 60 ms, and accepts 15 writes a second to one object.
 
 "Shared locks" counts the locks that more than one process held in turn, which is where exclusion was put to the test.
 
-Exits with 1 if a permit had two holders, if a semaphore exceeded its limit, or if the pool of 64 permits serves
+Exits with 1 if a permit had two holders, if a semaphore exceeded its limit, or if a pool of 64 permits serves
 less than 98 % of the calls.
 """
 
@@ -40,7 +40,6 @@ import leaselock
 PROCESSES = 8
 CALLS_PER_SECOND = 3
 TIMEOUT = 0.1
-WORK = 0.2
 TARGET = 0.98
 #: How many seconds a row may take beyond its calls' arrivals.
 PATIENCE = 120
@@ -50,6 +49,8 @@ PATIENCE = 120
 class Row:
     kind: str
     permits: int
+    #: How many seconds a call holds its permit.
+    work: float
     seconds: float
 
 
@@ -72,7 +73,7 @@ class Call:
 def serve(url: str, row: Row, seed: int, ready: threading.Barrier) -> list[Call]:
     """Runs one process of the service. A seed gives the same arrivals in every row."""
     store = leaselock.open(url)
-    name = f"{row.kind}-{row.permits}"
+    name = f"{row.kind}-{row.permits}-{row.work}"
     pool = Pool(store.lock(f"{name}/{number}") for number in range(row.permits))
     semaphore = store.semaphore(name, row.permits, timeout=TIMEOUT)
 
@@ -81,7 +82,7 @@ def serve(url: str, row: Row, seed: int, ready: threading.Barrier) -> list[Call]
         try:
             with pool.permit(TIMEOUT) if row.kind == "pool" else semaphore as guard:
                 started = time.monotonic()
-                time.sleep(WORK)
+                time.sleep(row.work)
                 return Call(started - asked, Hold(guard.name, seed, started, time.monotonic()))
         except (leaselock.Timeout, leaselock.Unavailable):
             return Call(time.monotonic() - asked, None)
@@ -144,7 +145,7 @@ def measure(url: str, row: Row) -> float:
     served = len(holds) / len(calls)
     waits = [1000 * call.waited for call in calls]
     print(
-        f"{row.kind:10}{row.permits:8}{len(calls):8}{served:9.1%}{requests / len(calls):19.1f}"
+        f"{row.kind:10}{row.permits:8}{row.work:9.1f}{len(calls):8}{served:9.1%}{requests / len(calls):19.1f}"
         f"{statistics.median(waits):17.0f}{max(waits):9.0f}{shared:14}",
         flush=True,
     )
@@ -162,11 +163,13 @@ def main() -> None:
     # Run the store check once, or every process would.
     leaselock.open(url).lock("start").acquire().release()
 
-    print("           permits   calls   served  requests per call  median wait, ms  longest  shared locks")
-    rows = [Row(kind, permits, seconds) for permits in (64, 16) for kind in ("semaphore", "pool")]
+    print("           permits  work, s   calls   served  requests per call  median wait, ms  longest  shared locks")
+    rows = [Row(kind, permits, 0.2, seconds) for permits in (64, 16) for kind in ("semaphore", "pool")]
+    rows.append(Row("pool", 64, 1.0, seconds))
     served = {row: measure(url, row) for row in rows}
-    if served[Row("pool", 64, seconds)] < TARGET:
-        sys.exit(f"the pool of 64 permits served less than {TARGET:.0%} of the calls")
+    for row in rows:
+        if row.kind == "pool" and row.permits == 64 and served[row] < TARGET:
+            sys.exit(f"with work of {row.work} s, the pool of 64 permits served less than {TARGET:.0%} of the calls")
 
 
 if __name__ == "__main__":
