@@ -391,7 +391,10 @@ impl LeaseState {
         self.refresh();
 
         let mut has_started = false;
-        let mut is_running = self.inner.lock().running_work.outlasts_shutdown_by(caller);
+        // A broken lease isn't live, but its entry still keeps other holders out (hazard H47). Ask
+        // now, because work that is told to stop may drop its guard at once.
+        let mut is_running =
+            self.is_in_use() && self.inner.lock().running_work.outlasts_shutdown_by(caller);
         self.modify_if_live(|inner, now| {
             // Decide and release under one lock, or work could start in between.
             is_running = inner.running_work.outlasts_shutdown_by(caller);
@@ -402,8 +405,7 @@ impl LeaseState {
             }
         });
 
-        // A broken lease isn't live, but its entry still keeps other holders out (hazard H47).
-        if is_running && self.is_in_use() { None } else { Some(self.beginning(has_started)) }
+        if is_running { None } else { Some(self.beginning(has_started)) }
     }
 
     /// Waits until the work that a shutdown told to stop has ended, or has no entry to rely on.
