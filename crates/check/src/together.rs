@@ -11,6 +11,7 @@ use object_store::UpdateVersion;
 use object_store::path::Path;
 
 use crate::Verdict::Unclear;
+use crate::racing_time::RacingTime;
 use crate::steps::version;
 use crate::{Check, Diagnosis, Finding};
 
@@ -99,8 +100,9 @@ impl<E: Display> Check<'_, E> {
             return Finding::new(Unclear, STOPPED);
         }
         let now = || self.store.now().0;
-        let (mut won, end) = (0, now() + RACING_TIME);
-        while now() < end {
+        let mut won = 0;
+        let mut time = RacingTime::new(RACING_TIME, now());
+        while time.end_round(now()) {
             let began = now();
             let Some((text, version)) = self.text(&counter).await else { continue };
             let next = format!("{} {}", count(&text) + 1, self.store.random());

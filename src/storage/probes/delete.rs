@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use leaselock_check::SCRATCH_PREFIX;
+use leaselock_check::{RacingTime, SCRATCH_PREFIX};
 use leaselock_io::backend::delete::DeleteTarget;
 use leaselock_io::transport::error::RequestError;
 use object_store::path::Path;
@@ -124,7 +124,8 @@ impl RecordStore {
         }
         self.with_scratch_key(|key| self.delete_in_sequence(key)).await?;
 
-        let deadline = self.transport.now().plus(RACING_TIME);
+        let began = self.transport.now();
+        let mut time = RacingTime::new(RACING_TIME, Duration::ZERO);
         let mut races = Vec::new();
         while races.len() < RACES {
             let rest =
@@ -134,7 +135,7 @@ impl RecordStore {
             for race in join_all(round).await {
                 races.push(race?);
             }
-            if self.transport.now() >= deadline {
+            if !time.end_round(self.transport.now().since(began)) {
                 break;
             }
         }
