@@ -510,7 +510,7 @@ async fn received(store: &Store, job: &str) -> Option<String> {
 /// Repairs `name`, and returns the keys that were forgotten.
 async fn forget(store: &Store, name: &str) -> Vec<String> {
     let plan = store.forget([name]).plan().await.expect("plans");
-    plan.forget(None, None).await.expect("forgets");
+    plan.forget().await.expect("forgets");
     plan.keys().map(|key| key.name.clone()).collect()
 }
 

@@ -118,7 +118,7 @@ async fn rewind_keeps_the_line_ending_of_each_cursor() {
 
     for (job, cursor) in [("load/done", "3\n"), ("load/rewound", "3\n"), ("load/new", "3")] {
         let plan = store.forget([job]).cursor("3").plan().await.expect("plans");
-        plan.forget(None, None).await.expect("forgets");
+        plan.forget().await.expect("forgets");
         assert_eq!(received(&store, job).await.as_deref(), Some(cursor), "{job}");
     }
 }
