@@ -3,6 +3,7 @@
 //! A napi-rs error has only a message, so we put JSON in it. `ts/errors.ts` decodes that JSON and
 //! builds the real error, with the right class, its properties and the caller's stack.
 
+use leaselock::each::Report;
 use leaselock::{Error, ErrorKind};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -18,7 +19,7 @@ pub(crate) fn from_library(error: Error) -> napi::Error {
             "attempts": error.lock_info().map_or(0, |info| info.attempts),
             "last_failure": error.lock_info().and_then(|info| info.last_failure()),
         }),
-        _ => json!({}),
+        _ => error.find::<Report>().map_or(json!({}), |report| json!({ "report": report })),
     };
     let message = format!("{error:#}").replace("trust_key (--trust-key in the CLI)", "trustKey");
     encode(error.kind(), &message, details)

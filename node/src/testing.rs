@@ -20,8 +20,9 @@ impl FakeStore {
     /// Creates the store. With `skip_waits`, the clock jumps over waits, but only for as long as
     /// this object exists.
     #[napi(constructor, catch_unwind)]
-    pub fn new(skip_waits: bool) -> napi::Result<Self> {
-        let fake = leaselock::testing::FakeStore::with_runtime(TaskRuntime::Dedicated)
+    pub fn new(skip_waits: bool, start: Option<f64>) -> napi::Result<Self> {
+        let start = start.map(options::time);
+        let fake = leaselock::testing::FakeStore::build(TaskRuntime::Dedicated, start)
             .map_err(errors::from_library)?;
         Ok(Self { fake: Rc::new(if skip_waits { fake.skip_waits() } else { fake }) })
     }

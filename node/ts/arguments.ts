@@ -4,6 +4,7 @@
 // would silently convert NaN to 0, and map two strings that differ only in a lone surrogate to the same string. Range
 // checks on options are left to the Rust core.
 
+import { types } from "node:util";
 import { type ErrorCode, LeaselockError } from "./errors.js";
 
 /** Validates a value and returns it in the form the addon expects. `what` names the argument or option in errors. */
@@ -47,6 +48,13 @@ export function checkBoolean(value: unknown, what: string): boolean {
 export function checkDuration(value: unknown, what: string): number {
   const isDuration = typeof value === "number" && value >= 0 && value <= Number.MAX_SAFE_INTEGER;
   return isDuration ? value : invalid(what, "a finite number of milliseconds, 0 or more", value);
+}
+
+/** Converts a `Date` or a `Date.now()` value to milliseconds since 1970. */
+export function checkTime(value: unknown, what: string): number {
+  const time = types.isDate(value) ? value.getTime() : value;
+  const isTime = typeof time === "number" && time >= 0 && time <= Number.MAX_SAFE_INTEGER;
+  return isTime ? time : invalid(what, "a Date, or a time such as Date.now() + 60_000", value);
 }
 
 /** Like `checkDuration`, but allows Infinity. */

@@ -65,6 +65,8 @@ export class LeaselockError extends Error {
    * `"result" in error`. If the work was told to stop, the value may be partial.
    */
   declare readonly result?: unknown;
+  /** With the code "ShutDown", the counts of a batch whose `deadline` left no time for its remaining items. */
+  declare readonly report?: { total: number; done: number; ranHere: number };
 
   constructor(message: string, code: ErrorCode = "Internal") {
     super(message);

@@ -3,7 +3,7 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 /// <reference types="node" preserve="true" />
 
-import { checkBoolean, checkDuration, checkName, checkOptions } from "./arguments.js";
+import { checkBoolean, checkDuration, checkName, checkOptions, checkTime } from "./arguments.js";
 import { call } from "./call.js";
 import { callAddon } from "./errors.js";
 import type { OwnedGuard } from "./guard.js";
@@ -21,6 +21,8 @@ export interface FakeStoreOptions {
    * unless you call `advance`.
    */
   skipWaits?: boolean | undefined;
+  /** The time at which the clock starts, so that a scheduled job's periods don't depend on today. Defaults to now. */
+  start?: Date | number | undefined;
 }
 
 const OTHER_OWNER = "another process";
@@ -57,8 +59,8 @@ export class FakeStore implements AsyncDisposable {
 
   /** Creates a fake store that shares no state with any other. */
   constructor(options?: FakeStoreOptions) {
-    const { skipWaits = true } = checkOptions(options, { skipWaits: checkBoolean }, "FakeStore");
-    this.#native = callAddon(() => new native.FakeStore(skipWaits));
+    const { skipWaits = true, start } = checkOptions(options, { skipWaits: checkBoolean, start: checkTime }, "FakeStore");
+    this.#native = callAddon(() => new native.FakeStore(skipWaits, start));
 
     const store = this.#native.store();
     fakeOf.set(store, this.#native);

@@ -18,9 +18,9 @@ time, for example for `@store.once`, patch `leaselock.open` before importing it.
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 
-from ._arguments import to_seconds
+from ._arguments import to_seconds, to_unix_time
 from ._calls import checked, wait
 from ._guard import Guard
 from ._leaselock import FakeHandle
@@ -45,6 +45,9 @@ class FakeStore:
     soon as they return. Only callbacks such as `on_lost` may run a moment
     later, because they run on their own threads.
 
+    The clock starts at the current time. To make a scheduled job's periods
+    independent of today, pass a `datetime` as `FakeStore(start=...)`.
+
     The clock runs at normal speed, and `advance` moves it forward. To save your
     test from waits that can't succeed, it also jumps ahead automatically in two
     cases:
@@ -66,8 +69,9 @@ class FakeStore:
     machines.
     """
 
-    def __init__(self, *, skip_waits: bool = True) -> None:
-        self._handle, own, other = checked(FakeHandle.build(skip_waits))
+    def __init__(self, *, skip_waits: bool = True, start: float | datetime | None = None) -> None:
+        start_time = None if start is None else to_unix_time(start)
+        self._handle, own, other = checked(FakeHandle.build(skip_waits, start_time))
         self._store = Store((own.url, {}, None, False, None), own)
         self._other_process = Store((other.url, {}, None, False, None), other)
         # Keep a reference to each guard, because a dropped one only lasts as long as its thread or task.

@@ -1,5 +1,6 @@
 //! Errors as they're passed to Python, where `leaselock/_calls.py` turns them into exceptions.
 
+use leaselock::each::Report;
 use leaselock::{Error, ErrorKind};
 use pyo3::prelude::*;
 
@@ -42,6 +43,8 @@ impl From<Error> for Failure {
             attributes.push(("last_failure", to_json(info.last_failure())));
         } else if let Some(reason) = error.loss_reason() {
             attributes.push(("reason", to_json(reason.as_str())));
+        } else if let Some(report) = error.find::<Report>() {
+            attributes.push(("report", to_json(report)));
         }
         Self { kind: error.kind().as_str(), message: format!("{error:#}"), attributes }
     }

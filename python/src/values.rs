@@ -1,6 +1,6 @@
 //! Plain values passed between Python and the library.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use leaselock::Payload;
 use pyo3::exceptions::PyValueError;
@@ -13,6 +13,13 @@ pub(crate) type Pairs = Vec<(String, String)>;
 /// A duration that `leaselock/_arguments.py` has validated and passed as a float.
 #[derive(Clone, Copy)]
 pub(crate) struct Seconds(Duration);
+
+impl Seconds {
+    /// Converts a time that Python has passed as Unix time.
+    pub(crate) fn since_epoch(self) -> SystemTime {
+        UNIX_EPOCH + self.0
+    }
+}
 
 impl From<Seconds> for Duration {
     fn from(Seconds(duration): Seconds) -> Self {

@@ -83,6 +83,7 @@ async fn run(record: &RecordHandle, mut action: Action) {
         };
         // `RemoveTickets` has no response.
         let Some(response) = response else { return };
+        note_error(record, &response);
 
         // Continue with the first action in this task, and spawn new tasks for the rest.
         // `RemoveTickets` must always go through `start`, which makes a shutdown wait for it.
@@ -98,6 +99,19 @@ async fn run(record: &RecordHandle, mut action: Action) {
     // This task has reached its limit. The machine already counts `action` as in flight, so pass it
     // to a new task.
     start(record, action, Spawn::Background);
+}
+
+/// Keeps the error of a read or write, for a call that reaches its deadline during the retries.
+fn note_error(record: &RecordHandle, response: &Response) {
+    let error = match response {
+        Response::Read(Err(error))
+        | Response::Write(WriteOutcome::Unknown(error) | WriteOutcome::Failed(error)) => {
+            Some(error)
+        }
+        Response::Read(_) | Response::Write(_) => None,
+        _ => return,
+    };
+    *record.services().last_error.lock() = error.cloned();
 }
 
 /// Sends the requests for one action. Returns `None` if the action has no response.

@@ -138,6 +138,10 @@ impl RunHandle {
         Some(Call::none(async move { Ok(read.await?) }))
     }
 
+    fn check_without_read(&self) -> Option<Failure> {
+        self.read(Run::check_without_read)?.err().map(Failure::from)
+    }
+
     fn mark(&self, has_failed: bool, reason: &Bound<'_, PyString>) {
         let reason = reason.to_string_lossy();
         self.read(|run| any_guard::mark(run.guard(), has_failed, &reason));

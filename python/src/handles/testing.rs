@@ -23,9 +23,12 @@ impl FakeHandle {
     /// Returns a new fake, the store for the code under test, and the store for the simulated other
     /// process.
     #[staticmethod]
-    fn build(skip_waits: bool) -> Outcome<(Self, StoreHandle, StoreHandle)> {
+    fn build(
+        skip_waits: bool,
+        start: Option<Seconds>,
+    ) -> Outcome<(Self, StoreHandle, StoreHandle)> {
         Outcome::of(|| {
-            let fake = FakeStore::with_runtime(TaskRuntime::Dedicated)?;
+            let fake = FakeStore::build(TaskRuntime::Dedicated, start.map(Seconds::since_epoch))?;
             let fake = if skip_waits { fake.skip_waits() } else { fake };
             let own = StoreHandle::new(fake.store().clone(), Vec::new());
             let other = StoreHandle::new(fake.other_process().clone(), Vec::new());

@@ -298,6 +298,11 @@ impl RecordHandle {
         )
     }
 
+    /// Whether this process's acquisitions are waiting for the lock.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.drive(Spawn::Background, |locked| locked.machine.is_blocked()) == Some(true)
+    }
+
     /// Waits until this process's acquisitions have to wait for the lock.
     pub(super) async fn blocked(&self) {
         self.wait_until(RecordMachine::is_blocked).await;

@@ -151,7 +151,7 @@ impl Verifier {
     ///
     /// Refreshes, user-requested checks and the metadata check don't lock `check_mutex`, so they
     /// don't count.
-    pub(in crate::storage) fn is_being_checked(&self) -> bool {
+    pub(crate) fn is_being_checked(&self) -> bool {
         self.check_mutex.try_lock().is_err()
     }
 
