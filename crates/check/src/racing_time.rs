@@ -27,3 +27,26 @@ impl RacingTime {
         !self.left.is_zero()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns how many rounds run in 15 s, if each takes as many seconds as `took` says.
+    fn rounds(took: impl Fn(u64) -> u64) -> u64 {
+        let mut time = RacingTime::new(Duration::from_secs(15), Duration::ZERO);
+        let (mut rounds, mut now) = (1, took(0));
+        while time.end_round(Duration::from_secs(now)) {
+            now += took(rounds);
+            rounds += 1;
+        }
+        rounds
+    }
+
+    #[test]
+    fn slow_store_ends_the_series_but_one_freeze_does_not() {
+        assert_eq!(rounds(|_| 1), 15);
+        assert_eq!(rounds(|round| if round == 0 { 3600 } else { 1 }), 13);
+        assert_eq!(rounds(|_| 10), 5);
+    }
+}

@@ -1,7 +1,7 @@
 //! Runs the check against correct stores and against stores with injected faults.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -93,6 +93,57 @@ impl Subject<Error> for Faulty {
     fn needs_races(&self) -> bool {
         !matches!(self.1, Fault::NotAtomicButVouchedFor)
     }
+}
+
+/// A correct store whose clock moves 1 ms with each write, and jumps by 20 s at one of them.
+#[derive(Default)]
+struct Freezing {
+    store: InMemory,
+    writes: AtomicUsize,
+    frozen_at: usize,
+}
+
+#[async_trait]
+impl Subject<Error> for Freezing {
+    async fn write(
+        &self,
+        key: &Path,
+        body: Bytes,
+        options: PutOptions,
+    ) -> RequestResult<UpdateVersion, Error> {
+        self.writes.fetch_add(1, Ordering::SeqCst);
+        self.store.write(key, body, options).await
+    }
+
+    async fn read(&self, key: &Path, tag: Option<String>) -> RequestResult<Object, Error> {
+        self.store.read(key, tag).await
+    }
+
+    async fn remove(&self, key: &Path) {
+        self.store.remove(key).await;
+    }
+
+    async fn listing(&self, folder: &Path) -> Result<Vec<ObjectMeta>, Error> {
+        self.store.listing(folder).await
+    }
+
+    fn now(&self) -> (Duration, SystemTime) {
+        let writes = self.writes.load(Ordering::SeqCst);
+        let frozen = if writes > self.frozen_at { 20_000 } else { 0 };
+        (Duration::from_millis(writes as u64 + frozen), UNIX_EPOCH)
+    }
+}
+
+#[tokio::test]
+async fn freeze_does_not_shorten_the_races() {
+    let mut writes = Vec::new();
+    for frozen_at in [usize::MAX, 20, 100, 400] {
+        let store = Freezing { frozen_at, ..Freezing::default() };
+        assert!(check(&store).run(Depth::Full).await.is_fit());
+        writes.push(store.writes.into_inner());
+    }
+    assert!(writes[0] > 2 * 20 * 16);
+    assert_eq!(writes, [writes[0]; 4]);
 }
 
 fn check(store: &dyn Subject<Error>) -> Check<'_, Error> {

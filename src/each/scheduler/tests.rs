@@ -2,12 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
+use std::sync::Arc;
 
 use fastrand::Rng;
-use futures::channel::oneshot;
+use futures::FutureExt;
 use proto::record::Record;
 
 use super::*;
+use crate::lease::state::testing::{ManualClock, at};
+use crate::once::Start;
+use crate::{Store, TaskRuntime};
 
 /// Far more than any call needs, because every try may end its item.
 const MAX_STEPS: usize = 100_000;
@@ -28,7 +32,49 @@ enum Slot {
     Gone,
 }
 
+/// Real reads of keys in different states, all made at [`READ_AT`].
+struct Samples {
+    reads: Vec<Seen>,
+    /// The records of the keys that have had an unsuccessful attempt.
+    failed: Vec<LockInfo>,
+}
+
+/// The reads count as recent until shortly after this second, and as old from then on.
+const READ_AT: u64 = 60;
+
+impl Samples {
+    async fn new() -> Self {
+        let builder = Store::builder("memory:///").clock(ManualClock::new(at(READ_AT)));
+        let store = builder.runtime(TaskRuntime::Current).open().await.unwrap();
+        let mut samples = Self { reads: Vec::new(), failed: Vec::new() };
+
+        // A key's letters are its attempts, each of which failed, crashed or is running.
+        for key in ["", "f", "c", "ff", "fc", "fff", "r", "fr"] {
+            let once = store.once(format!("key-{key}"));
+            let mut running = None;
+            for attempt in key.chars() {
+                let Start::Run(run) = once.start().await.unwrap() else { panic!("is done") };
+                match attempt {
+                    'r' => running = Some(run),
+                    'c' => {
+                        run.guard().mark_interrupted("killed");
+                        run.abandon().await.unwrap();
+                    }
+                    _ => drop(run.fail("exit 1").await.unwrap()),
+                }
+            }
+            samples.reads.push(once.read().await.unwrap());
+            if key.contains(['f', 'c']) {
+                samples.failed.push(once.inspect().await.unwrap());
+            }
+            drop(running);
+        }
+        samples
+    }
+}
+
 struct World {
+    samples: Arc<Samples>,
     rng: Rng,
     now: ClockReading,
     scheduler: Scheduler,
@@ -47,7 +93,7 @@ struct World {
 }
 
 impl World {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, samples: Arc<Samples>) -> Self {
         let mut rng = Rng::with_seed(seed);
         let items = Items::new((0..rng.u32(0..80)).map(|item| item.to_string())).unwrap();
         let policy = Policy {
@@ -59,6 +105,7 @@ impl World {
         let (count, now) = (rng.usize(1..6), ClockReading::default());
         Self {
             scheduler: Scheduler::new("job", &items, policy, &LockOptions::default(), count, now),
+            samples,
             rng,
             now,
             slots: vec![Slot::Free; count],
@@ -76,10 +123,7 @@ impl World {
     fn step(&mut self) {
         let time = Duration::from_millis(self.rng.u64(0..500));
         self.now = ClockReading { boot: self.now.boot.plus(time), wall: self.now.wall.plus(time) };
-        if self.rng.u8(..4) == 0 {
-            // These reads fail.
-            self.reads.clear();
-        }
+        self.end_some_reads();
         let is_settling = |slot: &Slot| matches!(slot, Slot::Settling { .. });
         if self.rng.u8(..50) == 0
             && !self.slots.iter().any(is_settling)
@@ -99,7 +143,8 @@ impl World {
             Slot::Settling { index, is_success } => {
                 let is_abandoned =
                     matches!(self.scheduler.running[&index].end, Some(RunEnd::Abandoned));
-                assert_eq!(self.scheduler.settle(index, None, self.now), is_success);
+                let latest = if self.rng.bool() { Some(self.sample_read()) } else { None };
+                assert_eq!(self.scheduler.settle(index, latest, self.now), is_success);
                 let is_requeued = self.scheduler.agenda.items().contains(&index);
                 assert_eq!(is_requeued, !is_success && !is_abandoned);
                 self.ran_here += usize::from(is_success);
@@ -112,21 +157,39 @@ impl World {
             self.slots.swap_remove(number);
         }
 
-        for (index, reply_to) in std::mem::take(&mut self.scheduler.lookahead.unsent) {
+        for (index, reply_to) in self.scheduler.take_unsent_reads() {
             self.events.insert("read ahead");
             assert!(self.scheduler.agenda.items().contains(&index), "reads an item in use");
             self.reads.push(reply_to);
         }
     }
 
+    /// Completes some reads, and lets others fail.
+    fn end_some_reads(&mut self) {
+        while !self.reads.is_empty() && self.rng.u8(..3) > 0 {
+            let reply_to = self.reads.swap_remove(self.rng.usize(..self.reads.len()));
+            if self.rng.u8(..4) > 0 {
+                drop(reply_to.send(self.sample_read()));
+            }
+        }
+    }
+
+    fn sample_read(&mut self) -> Seen {
+        self.rng.choice(&self.samples.reads).unwrap().clone()
+    }
+
     fn poll(&mut self) -> Slot {
+        if self.rng.u16(..2000) == 0 {
+            self.events.insert("asked to halt");
+            self.scheduler.halt();
+        }
         if self.rng.u16(..2000) == 0 {
             return self.leave("slot left");
         }
         let is_idle = self.slots.iter().all(|slot| matches!(slot, Slot::Free | Slot::Gone));
         match self.scheduler.next_task(self.now.boot, self.rng.f64()) {
             Poll::Pending => {
-                let is_paused = self.scheduler.pace.pause_left(self.now.boot).is_some();
+                let is_paused = self.scheduler.pause_left(self.now.boot).is_some();
                 assert!(is_paused || !is_idle, "nothing would wake this slot");
                 Slot::Free
             }
@@ -146,6 +209,7 @@ impl World {
         let serves_call =
             |slot: &Slot| matches!(slot, Slot::Performing(it) if !matches!(it, Task::Try(_)));
         assert!(!self.has_slot_left, "{task:?} begins after a slot has left");
+        assert!(!self.scheduler.is_asked_to_halt, "{task:?} begins after a halt");
         assert!(!self.slots.iter().any(serves_call), "{task:?} begins beside {:?}", self.slots);
     }
 
@@ -165,7 +229,7 @@ impl World {
             }
             30..60 => return self.fail_task(task, ErrorKind::Unavailable),
             60 => return self.fail_task(task, ErrorKind::PermissionDenied),
-            _ => self.scheduler.pace.on_outage_ended(),
+            _ => self.scheduler.on_task_succeeded(),
         }
         match task {
             Task::Try(turn) => return self.end_turn(turn),
@@ -202,7 +266,7 @@ impl World {
         let indices = self.scheduler.items.indices();
         if self.rng.bool() {
             let writes = indices.map(|_| NonZeroU32::new(self.rng.u32(..3))).collect();
-            return self.scheduler.agenda.on_listed(writes, 0);
+            return self.scheduler.on_listed(writes, 0);
         }
         self.events.insert("read queue");
         let done = self.mark_some_done(self.scheduler.agenda.unclaimed());
@@ -219,26 +283,58 @@ impl World {
     fn end_turn(&mut self, turn: Turn) -> Slot {
         self.last_token = self.last_token.next();
         let (index, token) = (turn.index, self.last_token);
-        let mut next = Slot::Free;
+        if let Some(Some(seen)) = self.scheduler.take_early_read(index).and_then(Read::now_or_never)
+        {
+            let is_recent = seen.is_recent(self.now.boot);
+            self.events.insert(if is_recent { "recent read" } else { "old read" });
+        }
+
+        let claim = TryOutcome::Claimed(RunStart { token, attempt: 1, previous_ended_at: None });
         let outcome = match self.rng.u8(..16) {
             0 => TryOutcome::Held(Some(token)),
             1 => TryOutcome::Held(None),
             2 => TryOutcome::Conflict,
             3 => TryOutcome::NotDue,
-            4 => TryOutcome::LeftToOthers,
-            5 => TryOutcome::Postponed,
-            6 => TryOutcome::GivenUp(self.scheduler.items.failure("job", index, 1, String::new())),
-            7 | 8 => {
+            4..8 => match self.judge(index) {
+                Decision::Try => claim,
+                Decision::Leave => TryOutcome::LeftToOthers,
+                Decision::RunAlone => TryOutcome::Postponed,
+                Decision::GiveUp => {
+                    let failure = self.scheduler.items.failure("job", index, 1, String::new());
+                    TryOutcome::GivenUp(failure)
+                }
+            },
+            8 | 9 => {
                 self.done.insert(index);
                 TryOutcome::Done(Box::new(completed(token, self.now.wall)), None)
             }
-            _ => {
-                next = Slot::Claimed(index, token);
-                TryOutcome::Claimed(RunStart { token, attempt: 1, previous_ended_at: None })
-            }
+            _ => claim,
         };
         self.scheduler.on_tried(turn, &outcome, self.now, self.rng.f64());
-        next
+        match outcome {
+            TryOutcome::Claimed(_) => Slot::Claimed(index, token),
+            _ => Slot::Free,
+        }
+    }
+
+    /// Lets the scheduler decide about an item that has had unsuccessful attempts.
+    fn judge(&mut self, index: Index) -> Decision {
+        let info = self.rng.choice(&self.samples.failed).unwrap();
+        let decision = self.scheduler.judge(index, info, self.now);
+
+        if self.scheduler.policy.max_attempts.is_some_and(|limit| info.attempts >= limit) {
+            assert_eq!(decision, Decision::GiveUp, "has no attempt left");
+        } else if info.run().is_some() {
+            assert_eq!(decision, Decision::Try, "only a try finds out how the run ends");
+        }
+        assert!(!(self.scheduler.is_alone && decision == Decision::RunAlone), "is never run");
+        self.events.insert(match decision {
+            Decision::Try => "judged to try",
+            Decision::Leave => "judged to leave",
+            Decision::RunAlone => "judged to run alone",
+            Decision::GiveUp => "judged to give up",
+        });
+        decision
     }
 
     fn hand_out(&mut self, index: Index, token: FencingToken, is_early_claim: bool) -> Slot {
@@ -318,7 +414,7 @@ impl World {
         } else if report.is_halted {
             self.events.insert("halt");
         } else {
-            assert!(self.has_slot_left);
+            assert!(self.has_slot_left || (self.scheduler.is_asked_to_halt && report.is_success()));
         }
         if self.scheduler.is_alone {
             self.events.insert("run alone");
@@ -334,12 +430,13 @@ fn completed(token: FencingToken, at: WallTime) -> Completed {
     done
 }
 
-#[test]
-fn invariants_hold_however_tasks_and_runs_end() {
+#[tokio::test]
+async fn invariants_hold_however_tasks_and_runs_end() {
+    let samples = Arc::new(Samples::new().await);
     let mut events = BTreeSet::new();
     for seed in 0..300 {
         println!("seed {seed}");
-        let mut world = World::new(seed);
+        let mut world = World::new(seed, Arc::clone(&samples));
         let mut steps = 0;
         while world.slots.iter().any(|slot| !matches!(slot, Slot::Gone)) {
             steps += 1;
@@ -351,8 +448,9 @@ fn invariants_hold_however_tasks_and_runs_end() {
         events.append(&mut world.events);
     }
 
-    let expected = "cancelled task,complete end,early claim,error,halt,late report,open end,\
-                    read ahead,read queue,reopened item,retried task,run alone,slot left,\
-                    survey,unused claim";
+    let expected = "asked to halt,cancelled task,complete end,early claim,error,halt,\
+                    judged to give up,judged to leave,judged to run alone,judged to try,\
+                    late report,old read,open end,read ahead,read queue,recent read,\
+                    reopened item,retried task,run alone,slot left,survey,unused claim";
     assert_eq!(events, expected.split(',').collect());
 }

@@ -28,7 +28,7 @@ mod renewals;
 mod running_work;
 mod status;
 #[cfg(test)]
-pub(super) mod testing;
+pub(crate) mod testing;
 mod watch;
 mod watched;
 mod work_outcome;

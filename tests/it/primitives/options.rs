@@ -138,9 +138,11 @@ async fn inspect(world: &World<ManualClock>, primitive: Primitive) -> LockInfo {
 async fn option_is_refused_before_any_request_exactly_where_it_cannot_work() {
     let new = LockOptions::new;
     let payload = Payload::from_json_str("1").expect("is JSON");
-    let table: [(LockOptions, &[Primitive]); 9] = [
+    let far_future = std::time::UNIX_EPOCH + Duration::from_hours(2_000_000);
+    let table: [(LockOptions, &[Primitive]); 10] = [
         (new().ttl(30 * SECOND).owner("o").note("n").store_clock(false).local_handoff(false), &[]),
         (new().max_hold(60 * SECOND), &[]),
+        (new().deadline(far_future).work_time(SECOND), &[LockAll, QuorumOfOne, Election]),
         (new().dead_if(async |_| false), &[QuorumOfOne]),
         (new().polling(PollPolicy::fast()), &[QuorumOfOne]),
         (new().fair(), &[QuorumOfOne, Election, Once]),

@@ -15,7 +15,7 @@ use leaselock::{Error, ErrorKind, Result};
 use tokio::time::{Instant, sleep};
 
 const SECOND: Duration = Duration::from_secs(1);
-const WORK_TIME: Duration = Duration::from_secs(2);
+const WORK_TIME: Duration = Duration::from_secs(1);
 const ITEMS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
 /// A function that is killed `limit` after it began.
@@ -115,7 +115,7 @@ async fn stop_and_deadline_cost_no_attempt_in_either_order() {
         call.fake.start_outage();
         assert_eq!(result.is_ok(), ran.get() == ITEMS.len(), "{limit} {stop_at}: {result:?}");
         if let Err(error) = result {
-            assert!(matches!(error.kind(), ErrorKind::ShutDown | ErrorKind::Busy), "{error}");
+            assert_eq!(error.kind(), ErrorKind::ShutDown, "{error}");
             assert_eq!(error.find::<Report>().unwrap().done, ran.get());
         }
         let rest = call.fake.other_process().each("job").max_attempts(1);
@@ -133,7 +133,7 @@ async fn stop_in_an_outage_returns_in_time() {
     let result = each.run_until(sleep(SECOND), ITEMS, 2, async |_, _| Ok::<_, Error>(())).await;
 
     call.assert_in_time();
-    assert!(result.is_err());
+    assert_eq!(result.unwrap_err().kind(), ErrorKind::ShutDown);
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,12 +147,13 @@ async fn deadline_does_not_hide_that_an_item_was_given_up() {
     let error = call.each().max_attempts(1).run_until(pending::<()>(), ["a"], 1, work).await;
 
     let error = error.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::GaveUp);
     assert_eq!(error.find::<Report>().unwrap().failures.len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn folder_with_an_unconfirmed_payment_is_refused() {
-    for outage in [0, 120] {
+    for (outage, kind) in [(0, ErrorKind::Busy), (120, ErrorKind::InvalidOptions)] {
         let (call, charges) = (Invocation::new(6 * SECOND), Cell::new(0));
         let charge = async || {
             charges.update(|count| count + 1);
@@ -168,7 +169,7 @@ async fn folder_with_an_unconfirmed_payment_is_refused() {
         sleep(outage * SECOND).await;
 
         let refusal = call.fake.other_process().forget(["pay/"]).plan().await.unwrap_err();
-        assert_eq!(refusal.kind(), ErrorKind::InvalidOptions, "{refusal}");
+        assert_eq!(refusal.kind(), kind, "{refusal}");
 
         call.fake.end_outage();
         let retry = call.fake.store().once("pay/1").fingerprint("10");

@@ -1,0 +1,151 @@
+//! Tests the deadline of a batch.
+
+use std::cell::{Cell, RefCell};
+
+use leaselock::each::Report;
+use leaselock::{Error, ErrorKind, LockGuard, Result};
+
+use super::*;
+
+fn items(count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("{number:02}")).collect()
+}
+
+impl Instance {
+    async fn run_batch(
+        &self,
+        items: &[String],
+        slots: usize,
+        work: impl AsyncFn(&str, &LockGuard) -> Result<()> + Clone,
+    ) -> Result<Report> {
+        let each = |options| self.store.each("job").options(options).max_attempts(1);
+        self.invoke(async |options| each(options).run_concurrently(items, slots, work).await).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_invocations_start_each_item_once() {
+    for (round_trip, slots) in ROUND_TRIPS.into_iter().flat_map(|it| [(it, 1), (it, 8)]) {
+        let world = World::new();
+        let (items, started) = (items(60), RefCell::new(Vec::new()));
+        let work = async |item: &str, _: &LockGuard| {
+            started.borrow_mut().push(item.to_owned());
+            world.clock.pass(WORK_TIME / (1 + item.parse::<u32>().unwrap() % 3)).await;
+            Ok(())
+        };
+
+        let mut invocations = 0;
+        loop {
+            invocations += 1;
+            assert!(invocations < 100, "{round_trip:?}, {slots} slots: {started:?}");
+            let function = Instance::in_world(world.clone(), round_trip).await;
+            let before = started.borrow().len();
+            let result = function.run_batch(&items, slots, work).await;
+            function.freeze();
+
+            let Err(error) = result else { break };
+            assert_eq!(error.kind(), ErrorKind::ShutDown, "{error:#}");
+            let report = error.find::<Report>().expect("is the cause");
+            assert_eq!(report.ran_here, started.borrow().len() - before);
+        }
+
+        started.borrow_mut().sort();
+        assert_eq!(*started.borrow(), items);
+        assert!(invocations > 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_whose_last_item_ends_late_succeeds() {
+    let function = Instance::new(ROUND_TRIPS[0]).await;
+    let work = async |_: &str, _: &LockGuard| Ok(function.pass(WORK_TIME).await);
+
+    let report = function.run_batch(&items(2), 1, work).await.unwrap();
+
+    assert!(report.is_success() && !report.is_halted);
+    assert!(function.world.clock.elapsed() > LAST_START);
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_or_invalid_batch_fails_without_a_request() {
+    let function = Instance::new(ROUND_TRIPS[0]).await;
+    let now = function.world.clock.now().wall;
+    let each = || function.store.each("job");
+    function.connection.reset();
+
+    for (each, kind) in [
+        (each().work_time(WORK_TIME), ErrorKind::InvalidOptions),
+        (each().deadline(now.into()).work_time(WORK_TIME), ErrorKind::InvalidOptions),
+        (each().deadline(now.plus(WORK_TIME).into()).work_time(WORK_TIME), ErrorKind::ShutDown),
+    ] {
+        let result = each.run(["a"], async |_, _| Err("has started")).await;
+        assert_eq!(result.unwrap_err().kind(), kind);
+    }
+    assert_eq!(function.connection.counts().total(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_another_worker_is_not_reported_as_busy() {
+    let function = Instance::new(ROUND_TRIPS[0]).await;
+    let _held = function.world.process().await.once("job/00").start().await.unwrap();
+
+    let error = function.run_batch(&items(2), 2, async |_, _| Ok(())).await.unwrap_err();
+
+    assert_eq!(error.kind(), ErrorKind::ShutDown);
+    assert_eq!(error.find::<Report>().expect("is the cause").done, 1);
+}
+
+/// The first slot runs out of time, and only then does the second one's item end badly.
+#[tokio::test(start_paused = true)]
+async fn late_failure_wins_over_the_lack_of_time() {
+    let endings = [
+        (None, ErrorKind::GaveUp),
+        (Some(Line::Down), ErrorKind::Unconfirmed),
+        (Some(Line::Hanging), ErrorKind::Unconfirmed),
+    ];
+    for (outage, kind) in endings {
+        for late_item in ["00", "01"] {
+            let function = Instance::new(ROUND_TRIPS[0]).await;
+            let work = async |item: &str, _: &LockGuard| {
+                if item != late_item {
+                    return Ok(function.pass(LAST_START).await);
+                }
+                function.pass(LAST_START + SECOND).await;
+                let line = outage.ok_or_else(|| Error::new(ErrorKind::Conflict, "bad data"))?;
+                Ok(function.connection.set_line(line))
+            };
+
+            let error = function.run_batch(&items(9), 2, work).await.unwrap_err();
+
+            assert_eq!(error.kind(), kind, "{late_item}: {error:#}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage_at_any_moment_ends_the_call_in_time() {
+    let mut kinds = Vec::new();
+    for (line, step) in OUTAGES.into_iter().flat_map(|it| (0..40).map(move |step| (it, step))) {
+        let (function, started) = (Instance::new(200 * MILLISECOND).await, Cell::new(0));
+        let work = async |_: &str, _: &LockGuard| {
+            started.update(|count| count + 1);
+            Ok(function.pass(SECOND / 2).await)
+        };
+        let outage = async {
+            function.pass(step * 170 * MILLISECOND).await;
+            function.connection.set_line(line);
+        };
+
+        let items = items(40);
+        let (result, ()) = tokio::join!(function.run_batch(&items, 3, work), outage);
+
+        let error = result.unwrap_err();
+        if let Some(report) = error.find::<Report>() {
+            assert_eq!(report.done, started.get(), "a success is missing: {line:?} {step}");
+        }
+        kinds.push(error.kind());
+    }
+    kinds.sort_by_key(|kind| kind.as_str());
+    kinds.dedup();
+    assert_eq!(kinds, [ErrorKind::ShutDown, ErrorKind::Unconfirmed]);
+}
