@@ -231,6 +231,9 @@ impl Lock {
     /// Any error from [`acquire`](Self::acquire) or, once the lock is held, from
     /// [`LockGuard::with`].
     ///
+    /// # Panics
+    /// If `work` panics, this awaits the release, and then resumes the panic.
+    ///
     /// # Cancel safety
     /// Dropping the future drops the work and releases the lock in the background.
     /// [Tasks spawned by the work keep running](crate#work-that-outlives-its-call).

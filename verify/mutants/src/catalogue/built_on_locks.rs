@@ -182,7 +182,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "it",
             "primitives::each::speed::stopping_between_items_leaves_the_next_one_untouched",
         ),
-        edits: &[replace("src/each/mod.rs", "items, 1), «false»)", "true")],
+        edits: &[replace("src/each/mod.rs", "items, 1)?, «false»)", "true")],
     },
     Mutant {
         name: "polling-has-no-cap",

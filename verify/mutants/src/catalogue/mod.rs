@@ -9,6 +9,7 @@ mod built_on_locks;
 mod clouds;
 mod command;
 mod contention;
+mod deadlines;
 mod directory;
 mod handoff;
 mod leases;
@@ -41,6 +42,7 @@ pub(crate) const AREAS: &[(&str, &[Mutant])] = &[
     ("steady", steady::MUTANTS),
     ("contention", contention::MUTANTS),
     ("primitives", primitives::MUTANTS),
+    ("deadlines", deadlines::MUTANTS),
     ("command", command::MUTANTS),
     ("python", python::MUTANTS),
     ("node", node::MUTANTS),

@@ -67,7 +67,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         caught_by: Python("test_lost_job.py", "test_job_starts_no_step_and_is_not_recorded"),
         edits: &[replace(
             "python/leaselock/_run.py",
-            "thread.\n            self._was_told_to_stop = «True»",
+            "thread.\n        self._was_told_to_stop = «True»",
             "False",
         )],
     },
