@@ -273,7 +273,7 @@ impl StoreBuilder {
     }
 
     /// Treats a custom `ObjectStore` as a cloud store, whose responses carry dates. It must report
-    /// each read and write to a [`SimulatedConnector`](crate::internals::SimulatedConnector).
+    /// each read and write, as the simulation's `SimulatedConnector` does.
     #[cfg(feature = "__internals")]
     #[doc(hidden)]
     pub fn simulate_cloud(mut self, has_digest_etags: bool) -> Self {

@@ -13,9 +13,6 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use proto::types::error::Result;
 
-#[cfg(feature = "__http")]
-pub use crate::storage::internals::response_watch::ResponseWatch;
-pub use crate::storage::internals::simulated_connector::SimulatedConnector;
 use crate::storage::open;
 
 /// Returns the client that the library would build from `url` and this process's environment, along

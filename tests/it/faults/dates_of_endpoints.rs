@@ -2,6 +2,9 @@
 //!
 //! In each test, the dates and the contender's clock are a day ahead of the objects' timestamps.
 
+#[path = "../../../verify/sim/src/process/connector.rs"]
+mod connector;
+
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,7 +14,6 @@ use async_trait::async_trait;
 use futures::stream::BoxStream;
 use leaselock::Store;
 use leaselock::clock::{Clock, SystemClock};
-use leaselock::internals::SimulatedConnector;
 use leaselock::prune::PruneOptions;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::HookedClock;
@@ -26,6 +28,7 @@ use object_store::{
 };
 
 use crate::crowd::under_ticket;
+use connector::SimulatedConnector;
 
 const HOUR: Duration = Duration::from_hours(1);
 const DAY: Duration = Duration::from_hours(24);

@@ -15,6 +15,7 @@ use crate::prefix::{Result, TestPrefix};
 mod latencies;
 mod prefix;
 mod profile;
+mod response_watch;
 mod stalls;
 mod write_limit;
 

@@ -7,12 +7,12 @@ use std::fmt::Display;
 use std::time::{Duration, SystemTime};
 
 use futures::TryStreamExt;
-use leaselock::internals::ResponseWatch;
 use leaselock_test_support::bucket::{Cloud, Dates, Keys};
 use object_store::path::Path;
 use object_store::{Error, GetOptions, ObjectStoreExt, PutMode, PutOptions, UpdateVersion};
 
 use crate::prefix::{Result, TestPrefix, in_time};
+use crate::response_watch::ResponseWatch;
 
 /// The lag of a `Date` depends on where in the second the request falls, so the samples span
 /// several seconds. At 300 ms per request, a quarter of them show S3's maximum lag.

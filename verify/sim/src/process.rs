@@ -1,6 +1,7 @@
 //! A simulated process: a tokio runtime that we run until it's idle, and kill by dropping it.
 
 mod clock;
+mod connector;
 mod history;
 mod store;
 
@@ -9,7 +10,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use futures::task::AtomicWaker;
-use leaselock::internals::SimulatedConnector;
 use leaselock::quorum::Quorum;
 use leaselock::{Store, StoreBuilder, TaskRuntime as LibraryRuntime};
 use tokio::runtime::{Builder, Runtime};
@@ -17,6 +17,7 @@ use tokio::runtime::{Builder, Runtime};
 use crate::plan::Plan;
 use crate::rng::number;
 use crate::world::{Shared, lock};
+use connector::SimulatedConnector;
 use store::{Role, SimStore};
 
 pub(crate) use clock::SimClock;

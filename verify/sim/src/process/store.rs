@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use leaselock::clock::BootTime;
-use leaselock::internals::{ConditionalDelete, SimulatedConnector};
+use leaselock::internals::ConditionalDelete;
 use object_store::path::Path;
 use object_store::{
     CopyOptions, Error, Extensions, GetOptions, GetResult, GetResultPayload, ListResult,
@@ -19,6 +19,7 @@ use object_store::{
     PutResult, Result, UpdateVersion,
 };
 
+use super::connector::SimulatedConnector;
 use crate::objects::{Answer, DatedReply, Operation};
 use crate::process::history::History;
 use crate::world::{Shared, lock};

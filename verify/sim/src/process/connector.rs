@@ -1,4 +1,6 @@
 //! Stands in for our HTTP connector in the simulation, which doesn't use HTTP.
+//!
+//! `tests/it/faults/dates_of_endpoints.rs` includes this file too.
 
 use http::{Extensions, Uri};
 use leaselock_io::runtime::clock::{BootTime, WallTime};
@@ -7,7 +9,7 @@ use leaselock_io::transport::response::{Exchange, ObservedResponse, SharedExchan
 
 /// Reports requests to a simulated cloud, and the dates of their responses, to the library.
 #[derive(Debug)]
-pub struct SimulatedConnector {
+pub(crate) struct SimulatedConnector {
     endpoint: Uri,
     dates: DateMonitor,
 }
@@ -15,12 +17,12 @@ pub struct SimulatedConnector {
 impl SimulatedConnector {
     /// Creates a connector whose responses appear to come from the URL `endpoint`. The library
     /// confirms their dates unless that's a cloud provider's own endpoint.
-    pub fn new(endpoint: &'static str) -> Self {
+    pub(crate) fn new(endpoint: &'static str) -> Self {
         Self { endpoint: Uri::from_static(endpoint), dates: DateMonitor::default() }
     }
 
     /// Records that the request with these `extensions` has been sent.
-    pub fn on_send(&self, extensions: &Extensions) {
+    pub(crate) fn on_send(&self, extensions: &Extensions) {
         if let Some(exchange) = extensions.get::<SharedExchange>() {
             // The simulated network may deliver any request twice, and return either response.
             *exchange.lock() = Exchange { sends: 2, response: None };
@@ -28,7 +30,7 @@ impl SimulatedConnector {
     }
 
     /// Records the `date` of the response to the request with these `extensions`.
-    pub fn on_response(
+    pub(crate) fn on_response(
         &self,
         extensions: &Extensions,
         date: WallTime,
