@@ -14,7 +14,6 @@ use std::fmt;
 use leaselock_check::{Verdict, step};
 use leaselock_io::transport::error::{is_refusal, may_lack_permission};
 use proto::types::error::{Error, ErrorKind, Result};
-use serde::ser::SerializeStruct;
 use serde::{Serialize, Serializer};
 
 /// Advice for operators whose store has no safe conditional delete.
@@ -25,7 +24,8 @@ pub(in crate::storage) const INSTEAD_OF_PRUNING: &str = "put a date into the nam
 const TRY_AGAIN: &str = "try again";
 
 /// A part of leaselock that has its own requirements on the store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
+#[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Feature {
     /// Locks with a single holder, elections and run-once work. All other features build on these.
@@ -39,7 +39,8 @@ pub enum Feature {
 }
 
 /// Whether a feature works on a store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
+#[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Status {
     /// None of the feature's requirements failed.
@@ -54,7 +55,7 @@ pub enum Status {
 }
 
 /// How well a store supports one feature, according to a diagnosis.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct Support {
     /// The feature that was tested.
@@ -65,21 +66,12 @@ pub struct Support {
     ///
     /// Each error's [hint](Error::hint) says what to change. Its kind is `Unavailable` for an
     /// unclear response, `PermissionDenied` for a denial, and usually `UnfitStore` otherwise.
+    #[serde(serialize_with = "serialize_problems")]
     pub problems: Vec<Error>,
 }
 
 impl Feature {
     const ALL: [Self; 4] = [Self::PlainLocks, Self::Queues, Self::Retention, Self::Pruning];
-
-    /// Returns the feature's name as a lowercase identifier, such as `plain_locks`.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::PlainLocks => "plain_locks",
-            Self::Queues => "queues",
-            Self::Retention => "retention",
-            Self::Pruning => "pruning",
-        }
-    }
 }
 
 /// Formats the feature's human-readable name, such as `plain locks`.
@@ -91,18 +83,6 @@ impl fmt::Display for Feature {
             Self::Retention => "the retention of once",
             Self::Pruning => "pruning",
         })
-    }
-}
-
-impl Status {
-    /// Returns the status as a lowercase word, such as `works`.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Works => "works",
-            Self::Limited => "limited",
-            Self::Unclear => "unclear",
-            Self::Fails => "fails",
-        }
     }
 }
 
@@ -120,25 +100,15 @@ impl Support {
     }
 }
 
-/// Serialises the fields `feature`, `status` and `problems`. Each problem has `seen` and `remedy`.
-impl Serialize for Support {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        #[derive(Serialize)]
-        struct Problem<'a> {
-            seen: String,
-            remedy: Option<&'a str>,
-        }
-        let problems = self.problems.iter();
-        let problems: Vec<_> = problems
-            .map(|it| Problem { seen: it.message().to_owned(), remedy: it.hint() })
-            .collect();
-
-        let mut fields = serializer.serialize_struct("Support", 3)?;
-        fields.serialize_field("feature", self.feature.as_str())?;
-        fields.serialize_field("status", self.status.as_str())?;
-        fields.serialize_field("problems", &problems)?;
-        fields.end()
+/// Serialises each problem with the fields `seen` and `remedy`.
+fn serialize_problems<S: Serializer>(problems: &[Error], serializer: S) -> Result<S::Ok, S::Error> {
+    #[derive(Serialize)]
+    struct Problem<'a> {
+        seen: &'a str,
+        remedy: Option<&'a str>,
     }
+    let problems = problems.iter().map(|it| Problem { seen: it.message(), remedy: it.hint() });
+    serializer.collect_seq(problems)
 }
 
 /// The results of probing the requests that features need in addition to those of plain locks.
