@@ -154,14 +154,7 @@ pub enum LockHealth {
 
 impl fmt::Display for LockHealth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Free => "free",
-            Self::Held => "held",
-            Self::Overdue => "overdue",
-            Self::Leaderless => "leaderless",
-            Self::Absent => "absent",
-            Self::Unreadable => "unreadable",
-        })
+        self.serialize(f)
     }
 }
 
@@ -194,16 +187,7 @@ pub enum Health {
 
 impl fmt::Display for Health {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Ok => "ok",
-            Self::Running => "running",
-            Self::Paused => "paused",
-            Self::Late => "late",
-            Self::Failing => "failing",
-            Self::Overdue => "overdue",
-            Self::Absent => "absent",
-            Self::Unreadable => "unreadable",
-        })
+        self.serialize(f)
     }
 }
 
