@@ -86,30 +86,25 @@ impl Drop for AcquireHandle {
 }
 
 /// Defines the three acquire methods: one waits for `self.timeout`, one doesn't wait, and one takes
-/// a timeout. Each forwards its arguments to `$contend`, along with the matching [`Wait`].
+/// a timeout. Each calls `self.contend` with the matching [`Wait`].
 macro_rules! waiting_methods {
-    (
-        $(#[$docs:meta])+
-        $name:ident, $try_name:ident, $name_timeout:ident
-        ($($argument:ident: $kind:ty),*) -> $guard:ty, by $contend:ident
-    ) => {
+    ($(#[$docs:meta])+ acquire() -> $guard:ty) => {
         $(#[$docs])+
-        pub async fn $name(&self, $($argument: $kind),*) -> Result<$guard> {
-            self.$name_timeout($($argument,)* self.timeout).await
+        pub async fn acquire(&self) -> Result<$guard> {
+            self.acquire_timeout(self.timeout).await
         }
 
         /// Acquires the lock if it is free, without waiting.
         ///
         /// # Errors
         /// Returns [`Busy`](crate::ErrorKind::Busy) if another holder or waiter is in the way. The
-        /// error names the [holder](crate::Error::holder).
-        #[doc = concat!("Otherwise as [`", stringify!($name), "`](Self::", stringify!($name), "), but after four")]
-        /// consecutive storage errors.
+        /// error names the [holder](crate::Error::holder). Otherwise as
+        /// [`acquire`](Self::acquire), but after four consecutive storage errors.
         ///
         /// # Cancel safety
-        #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), ").")]
-        pub async fn $try_name(&self, $($argument: $kind),*) -> Result<$guard> {
-            self.$contend($($argument,)* proto::machine::Wait::Try).await
+        /// As [`acquire`](Self::acquire).
+        pub async fn try_acquire(&self) -> Result<$guard> {
+            self.contend(proto::machine::Wait::Try).await
         }
 
         /// Acquires the lock, waiting for at most `limit`.
@@ -119,18 +114,17 @@ macro_rules! waiting_methods {
         /// # Errors
         /// Returns [`Busy`](crate::ErrorKind::Busy) if another holder or waiter is still in the way
         /// when the timeout elapses. The error names the [holder](crate::Error::holder).
-        #[doc = concat!("Otherwise as [`", stringify!($name), "`](Self::", stringify!($name), "), but a store that")]
-        /// doesn't respond is retried until the timeout elapses.
+        /// Otherwise as [`acquire`](Self::acquire), but a store that doesn't respond is retried
+        /// until the timeout elapses.
         ///
         /// # Cancel safety
-        #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), ").")]
-        pub async fn $name_timeout(
+        /// As [`acquire`](Self::acquire).
+        pub async fn acquire_timeout(
             &self,
-            $($argument: $kind,)*
             limit: impl Into<Option<std::time::Duration>>,
         ) -> Result<$guard> {
             let wait = proto::machine::Wait::from_timeout(limit.into(), self.clock().now().boot);
-            self.$contend($($argument,)* wait).await
+            self.contend(wait).await
         }
     };
 }

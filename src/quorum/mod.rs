@@ -194,7 +194,7 @@ impl QuorumLock {
         ///
         /// # Cancel safety
         /// Cancel safe. Any writes already made are undone in the background.
-        acquire, try_acquire, acquire_timeout() -> LockGuard, by contend
+        acquire() -> LockGuard
     }
 
     /// Acquires the lock, runs `work`, and releases the lock, like
