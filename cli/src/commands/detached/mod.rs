@@ -146,9 +146,7 @@ pub(crate) async fn renew(global: &GlobalArgs, args: &RenewArgs) -> Result<u8, C
     // free the lock (hazard H54).
     let label = owner.clone().unwrap_or_else(user::user);
     let mut lock = store.lock(name).owner(label).auto_renew(false);
-    if let Some(note) = note {
-        lock = lock.note(note);
-    }
+    leaselock::set_given!(lock: note(note));
 
     // `resume` performs the renewal. It works even after the deadline, and fails with `Lost` if the
     // lease was released, broken or taken over.

@@ -95,12 +95,8 @@ fn check_no_name_is_a_file(
 
 async fn read(store: &Store, args: &StatusArgs) -> Result<Overview, CliError> {
     let mut question = store.status().of(&args.names);
-    if let Some(time) = args.grace {
-        question = question.grace(time);
-    }
-    if let Some(age) = args.succeeded_within {
-        question = question.succeeded_within(age);
-    }
+    leaselock::set_given!(question: grace(args.grace));
+    leaselock::set_given!(question: succeeded_within(args.succeeded_within));
     for (lock, limit) in &args.held_at_most {
         question = question.held_at_most(lock, *limit);
     }
