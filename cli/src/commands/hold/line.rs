@@ -10,6 +10,8 @@ use std::io;
 
 use leaselock::text_file;
 
+use crate::acquire::work_end::WorkEnd;
+
 /// The work's result as text, or the reason why it can't be stored.
 pub(super) type WorkResult = Result<String, String>;
 
@@ -17,14 +19,11 @@ pub(super) type WorkResult = Result<String, String>;
 pub(super) enum Line {
     /// Asks us to read the record and report whether it still lists this holder.
     Confirm,
-    /// The work has stopped, so the lock can pass to the next holder.
-    Release,
+    /// `release`, `fail` or `interrupt`: the work has stopped, so the lock can pass to the next
+    /// holder.
+    Release(WorkEnd),
     /// The `--once` work succeeded.
     Finish(WorkResult),
-    /// The work failed, with an optional reason.
-    Fail(Option<String>),
-    /// The work was stopped before it finished, with an optional reason.
-    Interrupt(Option<String>),
     Unknown,
 }
 
@@ -40,16 +39,12 @@ impl Line {
                 Self::Finish(Err("the input ended within the result".to_owned()))
             }
             (b"finish", json) => Self::Finish(decode_result(json)),
-            (b"fail", b"") => Self::Fail(None),
-            (b"fail", reason) => Self::Fail(Some(String::from_utf8_lossy(reason).into_owned())),
-            (b"interrupt", b"") => Self::Interrupt(None),
-            (b"interrupt", reason) => {
-                Self::Interrupt(Some(String::from_utf8_lossy(reason).into_owned()))
-            }
+            (b"fail", text) => Self::Release(WorkEnd::Failed(decode_reason(text))),
+            (b"interrupt", text) => Self::Release(WorkEnd::Interrupted(decode_reason(text))),
             // These take no argument. A line such as `release later` might not mean that the work
             // has stopped, so it must not release the lock.
             (b"confirm", b"") => Self::Confirm,
-            (b"release", b"") => Self::Release,
+            (b"release", b"") => Self::Release(WorkEnd::Succeeded),
             _ => Self::Unknown,
         }
     }
@@ -60,9 +55,9 @@ impl Line {
             // Even if the prefix is valid JSON, it may not be the whole result. A truncated reason
             // is fine, because it only goes into the history.
             Self::Finish(_) => Self::Finish(Err("the result is too large".to_owned())),
-            line @ (Self::Fail(_) | Self::Interrupt(_)) => line,
+            line @ Self::Release(WorkEnd::Failed(_) | WorkEnd::Interrupted(_)) => line,
             // These take no argument, and the discarded part of the line may have contained one.
-            Self::Confirm | Self::Release | Self::Unknown => Self::Unknown,
+            Self::Confirm | Self::Release(WorkEnd::Succeeded) | Self::Unknown => Self::Unknown,
         }
     }
 }
@@ -74,6 +69,15 @@ fn split_word(line: &[u8]) -> (&[u8], &[u8]) {
     let end = text.iter().position(|byte| !byte.is_ascii_alphabetic()).unwrap_or(text.len());
     let (word, rest) = text.split_at(end);
     (word, rest.trim_ascii())
+}
+
+/// Returns the reason to record in the history, with a default if the program gave none.
+fn decode_reason(text: &[u8]) -> String {
+    if text.is_empty() {
+        "no reason was given".into()
+    } else {
+        String::from_utf8_lossy(text).into()
+    }
 }
 
 /// Decodes the text after `finish`. The library validates it as JSON and stores it as written.
@@ -92,7 +96,7 @@ mod tests {
 
     #[test]
     fn only_the_exact_word_releases() {
-        assert_eq!(Line::parse(b" release\r\n"), Line::Release);
+        assert_eq!(Line::parse(b" release\r\n"), Line::Release(WorkEnd::Succeeded));
         assert_eq!(Line::parse(b"release later\n"), Line::Unknown);
         assert_eq!(Line::parse_truncated(b"release   "), Line::Unknown);
     }

@@ -252,13 +252,7 @@ impl Holder<'_> {
                 // Don't take another line while a `confirm` is pending, so that answers stay in
                 // order.
                 line = self.pipes.next_line(), if confirmation.is_terminated() => match line {
-                    Some(Line::Release) => return Some(LastLine::Release(WorkEnd::Succeeded)),
-                    Some(Line::Fail(reason)) => {
-                        return Some(LastLine::Release(WorkEnd::Failed(or_no_reason(reason))));
-                    }
-                    Some(Line::Interrupt(reason)) => {
-                        return Some(LastLine::Release(WorkEnd::Interrupted(or_no_reason(reason))));
-                    }
+                    Some(Line::Release(end)) => return Some(LastLine::Release(end)),
                     // Only a `--once` run has a success to record. For any other lock, `finish` is
                     // an error and the lock stays held.
                     Some(Line::Finish(result)) if is_once => return Some(LastLine::Finish(result)),
@@ -463,11 +457,6 @@ impl Holder<'_> {
             format::print_status(&format!("{}: {text}", self.name));
         }
     }
-}
-
-/// Returns the reason to record in the history, with a default if the program gave none.
-fn or_no_reason(reason: Option<String>) -> String {
-    reason.unwrap_or_else(|| "no reason was given".to_owned())
 }
 
 /// Returns the deadline for the program's last line. After a loss, we wait only as long as that
