@@ -4,7 +4,7 @@
 //! futures work on any executor, including one that just parks the thread until the future is
 //! woken.
 
-use crate::lease::state::Blocking;
+use crate::lease::state::mark_as_blocking;
 
 /// Blocks the current thread until one of the library's futures completes.
 ///
@@ -30,7 +30,7 @@ use crate::lease::state::Blocking;
 /// ```
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     // Keeps another thread's shutdown from releasing the guards that this call acquires.
-    let _blocking = Blocking::enter();
+    let _blocking = mark_as_blocking();
     // Unlike the tokio and `futures` executors, pollster doesn't panic on nested calls.
     pollster::block_on(future)
 }

@@ -37,6 +37,6 @@ pub(crate) use errors::{lost, lost_or_ended, name_loss, not_held_error};
 pub(crate) use lease_state::{BeginRelease, LeaseState};
 pub(crate) use occupancy::Occupancy;
 pub use phase::LeasePhase;
-pub(crate) use running_work::Blocking;
+pub(crate) use running_work::mark_as_blocking;
 pub use status::LeaseStatus;
 pub use watch::LeaseWatch;

@@ -13,6 +13,7 @@
 //!   works for as long as it has the guard.
 
 use std::cell::Cell;
+use std::mem::DropGuard;
 use std::thread::{self, ThreadId};
 
 thread_local! {
@@ -49,19 +50,7 @@ impl RunningWork {
     }
 }
 
-/// Marks this thread as being inside `block_on`, until dropped.
-pub(crate) struct Blocking {
-    was_blocking: bool,
-}
-
-impl Blocking {
-    pub(crate) fn enter() -> Self {
-        Self { was_blocking: IS_BLOCKING.replace(true) }
-    }
-}
-
-impl Drop for Blocking {
-    fn drop(&mut self) {
-        IS_BLOCKING.set(self.was_blocking);
-    }
+/// Marks this thread as being inside `block_on`, until the result is dropped.
+pub(crate) fn mark_as_blocking() -> impl Drop {
+    DropGuard::new(IS_BLOCKING.replace(true), |was_blocking| IS_BLOCKING.set(was_blocking))
 }
