@@ -466,16 +466,11 @@ fn unsupported(url: &Url, scheme: &ObjectStoreScheme) -> Error {
 fn open_memory(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
     reject_remaining_options(options, "memory:// has no options")?;
     let memory = Arc::new(MemoryStore::default());
+    // Every call creates a new store, so it has no identity that another could share.
     Ok(OpenedStore {
-        objects: memory.clone(),
-        deleter: Some(Deleter::ByKey(memory)),
+        deleter: Some(Deleter::ByKey(memory.clone())),
         backend: Backend::Memory,
-        listing: None,
-        unsigned: None,
-        prefix: prefix_in(url, url.path())?,
-        // Every call creates a new store, so it's never the same as another.
-        identity: None,
-        limiter: None,
+        ..OpenedStore::custom(memory, prefix_in(url, url.path())?)
     })
 }
 
@@ -511,15 +506,12 @@ fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     // use the path as given.
     let real_path = std::fs::canonicalize(&root).unwrap_or(root);
     Ok(OpenedStore {
-        objects: Arc::new(directory.clone()),
         deleter: Some(Deleter::ByKey(Arc::new(directory.clone()))),
-        backend: Backend::Directory(directory),
-        listing: None,
-        unsigned: None,
-        // The URL's whole path is the store's root, so there is no prefix.
-        prefix: Path::default(),
+        backend: Backend::Directory(directory.clone()),
         identity: Some(StoreIdentity::new(real_path, ())),
         limiter: Some(options.new_limiter()),
+        // The URL's whole path is the store's root, so there is no prefix.
+        ..OpenedStore::custom(Arc::new(directory), Path::default())
     })
 }
 
