@@ -30,9 +30,8 @@ impl Occupancy {
     /// This is true even if both are readers. The second reader queues behind any writer that
     /// arrived in between, and that writer waits for the first reader.
     pub(super) fn competes_with(&self, store: &RecordStore, kind: Kind) -> bool {
-        let is_plain = |kind| matches!(kind, Kind::Lock | Kind::Once);
         // A request of a different kind is refused, so it never waits.
-        let is_same_kind = self.kind == kind || (is_plain(self.kind) && is_plain(kind));
-        is_same_kind && self.store.upgrade().is_some_and(|own| own.has_same_records(store))
+        self.kind.accepts(kind)
+            && self.store.upgrade().is_some_and(|own| own.has_same_records(store))
     }
 }

@@ -6,12 +6,14 @@
 //! Each change increments a counter. A watcher remembers the count that it last saw, and waits
 //! until the counter differs.
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leaselock_io::runtime::mutex::Mutex;
 use tokio::sync::Notify;
+
+use crate::lease::unwind;
 
 /// A value behind a mutex, with a change counter.
 #[derive(Debug)]
@@ -52,10 +54,7 @@ impl<T> Watched<T> {
             self.changed.notify_waiters();
         }
 
-        match outcome {
-            Ok(has_changed) => has_changed,
-            Err(panic) => resume_unwind(panic),
-        }
+        unwind::resume(outcome)
     }
 
     /// Returns the number of changes so far, to pass to [`changed_since`](Self::changed_since).
@@ -84,6 +83,8 @@ impl<T> Watched<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::panic::resume_unwind;
+
     use futures::FutureExt;
 
     use super::*;
