@@ -6,6 +6,7 @@
 
 use std::cell::OnceCell;
 use std::collections::HashMap;
+use std::mem;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, ThreadId};
 
@@ -52,10 +53,7 @@ pub struct Warning {
 /// Drains this thread's inbox.
 #[napi(catch_unwind)]
 pub fn take_warnings() -> Vec<Warning> {
-    match inboxes().get_mut(&thread::current().id()) {
-        Some(inbox) => std::mem::take(&mut inbox.warnings),
-        None => Vec::new(),
-    }
+    inboxes().get_mut(&thread::current().id()).map_or_default(|it| mem::take(&mut it.warnings))
 }
 
 /// Starts collecting the events of the locks that this thread acquires from now on.
@@ -73,10 +71,7 @@ pub fn collect_events() {
 /// Drains this thread's lock events. Each is a JSON object of its fields, with its name as `event`.
 #[napi(catch_unwind)]
 pub fn take_events() -> Vec<String> {
-    match inboxes().get_mut(&thread::current().id()) {
-        Some(inbox) => std::mem::take(&mut inbox.events),
-        None => Vec::new(),
-    }
+    inboxes().get_mut(&thread::current().id()).map_or_default(|it| mem::take(&mut it.events))
 }
 
 /// Registers `listener` to be called after each warning or event, replacing this thread's previous

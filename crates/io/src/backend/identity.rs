@@ -14,7 +14,7 @@
 //!
 //! Because an identity can be wrong, it may be used to refuse a call, but never to grant a lock.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
 /// Distinguishes a store from the other stores that this host uses.
 ///
@@ -50,7 +50,5 @@ impl StoreIdentity {
 
 /// Computes a deterministic, non-cryptographic hash.
 fn digest(value: impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    value.hash(&mut hasher);
-    hasher.finish()
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(value)
 }
