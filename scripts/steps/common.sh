@@ -105,7 +105,7 @@ short_targets=(
 short_tests='kind(lib) & not package(/^leaselock-(history|sim)$/) | binary(leaselock) | binary(first_run)
     | binary(it) & test(/(^|::)(architecture|memory|file|conformance::(minio|azurite))::/)'
 
-gate_programs=(allocation check cli composition directory events first_run it starvation telemetry)
+gate_programs=(allocation check cli composition directory events first_run it nightly_example starvation telemetry)
 gate_targets=("${libraries[@]}" --bin={leaselock,leaselock-mutants} "${gate_programs[@]/#/--test=}")
 # Of the tests that are repeated for each emulator, the gate runs those where the stores behave differently. It runs the
 # CLI, fault and request tests on just one emulator.
