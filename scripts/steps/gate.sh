@@ -121,14 +121,20 @@ nightly-batch() {
 step nightly-pipeline "Runs the programs of pipelines.md on two hosts and MinIO, with late rows, deploys and faults" \
     suite=gate emulators=minio packages=curl
 nightly-pipeline() {
-    build
+    build_pipelines
     await_emulators
     (
         use_pipeline_tools
         # `pipeline-histories` runs the controls.
-        run_interop test_nightly_merging.py tests/interop/test_nightly_pipeline.py -k 'not goes_wrong_without' \
+        run_interop test_nightly_merging.py tests/interop/test_nightly_{pipeline,rust}.py -k 'not goes_wrong_without' \
             -n 6 --dist worksteal
     )
+}
+
+# Like `build`, but also builds examples/nightly.rs, and the copy of it that the tests deploy.
+build_pipelines() {
+    build
+    build_targets --example nightly --message-format json-render-diagnostics | tests/interop/nightly_rust.py
 }
 
 # Sets up what the programs of docs/tasks/pipelines.md need. Call this in a subshell.

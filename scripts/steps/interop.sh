@@ -153,7 +153,7 @@ pipeline() {
 step pipeline-histories "Runs pipelines through long histories, without each safeguard, on PostgreSQL, and with a cursor" \
     suite=interop emulators=minio packages="curl util-linux"
 pipeline-histories() {
-    build
+    build_pipelines
     await_emulators
     (
         use_pipeline_tools

@@ -123,6 +123,11 @@ class Pipeline:
         latest = self.releases[-1]
         self.install(replace(latest, **{"build": latest.build + 1} | changes), *hosts)
 
+    def switch_to(self, program: type[Program]) -> None:
+        """Deploys another program that stores its files in the same way."""
+        self.program = program(self.bucket, self.operator, [])
+        self.deploy()
+
     def new_model(self) -> int:
         return max(release.model for release in self.releases) + 1
 

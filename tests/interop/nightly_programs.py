@@ -17,6 +17,7 @@ from markdown_blocks import blocks_of, blocks_tested_by
 
 from checks import ROOT, changed
 from host import Host
+from nightly_rust import ADAPTED, WITHOUT
 from shifted_bucket import ShiftedBucket
 
 PAGE = ROOT / "docs/tasks/pipelines.md"
@@ -163,6 +164,18 @@ class Bucket(Script):
         return True
 
 
+class RustBucket(Bucket):
+    """We deploy only a script that starts the one build of nightly_rust.py, with a release's settings."""
+
+    name = "bucket in Rust"
+    command = ("./nightly.sh",)
+    files = {"nightly.sh": f"#!/bin/sh\nexec env WITHOUT='' RELEASE '{ADAPTED}'\n"}
+    without = {safeguard: [("WITHOUT=''", f"WITHOUT='{safeguard}'")] for safeguard in WITHOUT}
+
+    def released(self, text: str, release: Release) -> str:
+        return changed(text, "RELEASE", f"BUILD={release.build} RELOAD={release.reload} MODEL={release.model}")
+
+
 class Directory(Script):
     name = "directory"
     files = {"pipeline.sh": (RECIPES / "pipeline-directory").read_text()}
@@ -277,4 +290,4 @@ class NodeWarehouse(Warehouse):
         (packages / "leaselock").symlink_to(ROOT / "node")
 
 
-PROGRAMS: list[type[Program]] = [Bucket, Directory, Warehouse, PythonWarehouse, NodeWarehouse]
+PROGRAMS: list[type[Program]] = [Bucket, RustBucket, Directory, Warehouse, PythonWarehouse, NodeWarehouse]

@@ -1,7 +1,8 @@
 """Counts the requests of the bucket's program in docs/tasks/pipelines.md, in an idle hour after ten years.
 
 Ten years of real requests would take hours. So the program first lives through them on a dictionary, and we then copy
-its files to MinIO for the hour that we count.
+its files to MinIO for the hour that we count. The Rust version then continues from the same files.
+tests/nightly_example.rs checks that it merges them by the same rule.
 """
 
 import io
@@ -18,7 +19,7 @@ import pytest
 from checks import changed, expect
 from host import Site
 from nightly_hosts import Pipeline
-from nightly_programs import Bucket
+from nightly_programs import Bucket, RustBucket
 from nightly_source import Source
 
 HOURS = 10 * 365 * 24
@@ -70,18 +71,22 @@ def test_idle_hour_takes_at_most_40_requests_after_ten_years(site: Site) -> None
     raw_files = json.loads(past.objects[MANIFEST])["raw"]
     for path in [*raw_files, MANIFEST]:
         pipeline.bucket.request("PUT", path, past.objects[path])
+    print(f"at most {past.most_raw_files} raw files, {past.rows_written} rows written")
 
-    # The first hour builds last night, which is still in progress by the test's own clock.
-    for host in pipeline.hosts:
-        pipeline.skip()
-        pipeline.seen.clear()
-        pipeline.bucket.requests.clear()
-        expect(pipeline.start(host).code(), 0, "the exit code")
-    requests = pipeline.bucket.requests
-    print(*requests, f"at most {past.most_raw_files} raw files", f"{past.rows_written} rows written", sep="\n")
-    expect(pipeline.seen["publish"], 0, "the nights that were built")
-    expect(sum("/sales/raw/" in request for request in requests), len(raw_files), "the raw files that were read")
-    assert len(requests) - len(raw_files) + past.most_raw_files <= 40
+    for program in (Bucket, RustBucket):
+        if program is RustBucket:
+            pipeline.switch_to(program)
+        # The first hour isn't idle. It builds last night, which is still in progress by the test's own clock.
+        for host in pipeline.hosts:
+            pipeline.skip()
+            pipeline.seen.clear()
+            pipeline.bucket.requests.clear()
+            expect(pipeline.start(host).code(), 0, "the exit code")
+        requests = pipeline.bucket.requests
+        print(f"{program.name}: {len(requests)} requests", *requests, sep="\n")
+        expect(pipeline.seen["publish"], 0, "the nights that were built")
+        expect(sum("/sales/raw/" in request for request in requests), len(raw_files), "the raw files that were read")
+        assert len(requests) - len(raw_files) + past.most_raw_files <= 40
 
     # Merging has lost no row. It also hasn't filled the bucket with copies, since replaced files stay there.
     ids = {row["id"] for path in raw_files for row in json.loads(past.objects[path])}

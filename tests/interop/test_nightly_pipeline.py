@@ -16,7 +16,7 @@ import pytest
 from checks import expect
 from host import Site
 from nightly_hosts import GreenButWrong, Pipeline
-from nightly_programs import PROGRAMS, REPAIRS, Bucket, Program, Warehouse
+from nightly_programs import PROGRAMS, REPAIRS, Bucket, Program, RustBucket, Warehouse
 
 SEEDS = os.environ.get("NIGHTLY_SEEDS", "1").split()
 LAPS = int(os.environ.get("NIGHTLY_LAPS", "1"))
@@ -291,8 +291,9 @@ def test_only_a_reload_repairs_the_rows_of_a_bad_loader(site: Site) -> None:
     expect(pipeline.next_run(), "green", "the status after the reload")
 
 
-def test_missing_raw_file_fails_the_run_until_a_reload(site: Site) -> None:
-    pipeline = Pipeline(site, Bucket)
+@pytest.mark.parametrize("program", [Bucket, RustBucket], ids=lambda program: program.name)
+def test_missing_raw_file_fails_the_run_until_a_reload(site: Site, program: type[Bucket]) -> None:
+    pipeline = Pipeline(site, program)
     file = pipeline.program.manifest()["raw"][0]
     pipeline.bucket.request("DELETE", file)
     expect(pipeline.next_run(), "red", "the status")
