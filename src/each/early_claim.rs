@@ -56,8 +56,7 @@ impl EarlyClaim {
 
 /// Tries the item, and passes the result to the slot if it asks in time.
 async fn offer(call: Arc<Call>, task: InFlight, asked: oneshot::Receiver<Reply>) {
-    // Near the deadline the slot halts the call, which then waits for this turn to end.
-    let Some(result) = call.limit.until_last_start(pin!(task.perform())).await else { return };
+    let result = task.perform().await;
 
     let max_hold = call.settings.options.max_hold.unwrap_or(Duration::MAX);
     // A shutdown ends this sleep too.

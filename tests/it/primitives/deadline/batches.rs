@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 
 use leaselock::each::Report;
+use leaselock::once::Start;
 use leaselock::{Error, ErrorKind, LockGuard, Result};
 
 use super::*;
@@ -53,6 +54,36 @@ async fn short_invocations_start_each_item_once() {
         assert_eq!(*started.borrow(), items);
         assert!(invocations > 1);
     }
+}
+
+/// The survey of the 54 finished items begins in time, but ends after the last start.
+#[tokio::test(start_paused = true)]
+async fn survey_that_ends_late_serves_the_next_call() {
+    let function = Instance::new(ROUND_TRIPS[1]).await;
+    let (other, items) = (function.world.process().await, items(60));
+    other.each("job").run(&items[..1], async |_, _| Ok::<_, Error>(())).await.unwrap();
+    for (number, item) in items.iter().enumerate().skip(1) {
+        let Start::Run(run) = other.once(format!("job/{item}")).start().await.unwrap() else {
+            panic!("is done");
+        };
+        if number < 54 {
+            run.finish(&()).await.unwrap();
+        } else {
+            run.release_unused().await.unwrap();
+        }
+    }
+
+    let mut outcomes = Vec::new();
+    for _ in 0..4 {
+        let call = function.invoke(async |options| {
+            let work_time = WORK_TIME + 1800 * MILLISECOND;
+            let each = function.store.each("job").options(options).work_time(work_time);
+            each.run_concurrently(&items, 6, async |_, _| Ok::<_, Error>(())).await
+        });
+        outcomes.push(call.await.map(|report| report.done).map_err(|error| error.kind()));
+    }
+
+    assert_eq!((outcomes[0], outcomes[3]), (Err(ErrorKind::ShutDown), Ok(60)), "{outcomes:?}");
 }
 
 #[tokio::test(start_paused = true)]

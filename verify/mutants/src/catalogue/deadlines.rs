@@ -12,11 +12,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "it",
             "primitives::deadline::keys::guard_that_arrives_while_the_caller_is_blocked_is_given_back",
         ),
-        edits: &[replace(
-            "src/lease/time_limit.rs",
-            "times.store.now().boot >= times.last_start",
-            "false",
-        )],
+        edits: &[replace("src/lease/time_limit.rs", "if «self.is_too_late()»", "false")],
     },
     Mutant {
         name: "late-call-stays-in-queue",
@@ -62,6 +58,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "primitives::deadline::batches::late_failure_wins_over_the_lack_of_time",
         ),
         edits: &[replace("src/each/batch.rs", "!report.failures.is_empty()", "false")],
+    },
+    Mutant {
+        name: "late-survey-is-cancelled",
+        mistake: "short invocations begin the same survey forever",
+        caught_by: Rust(
+            "it",
+            "primitives::deadline::batches::survey_that_ends_late_serves_the_next_call",
+        ),
+        edits: &[replace("src/lease/time_limit.rs", "times.work_end", "times.last_start")],
     },
     Mutant {
         name: "batch-goes-on-after-panic",
