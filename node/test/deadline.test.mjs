@@ -125,3 +125,25 @@ test("the fake's clock starts at the given time", async (t) => {
   const daily = fakeAtStart(t).store.oncePer("a", "@daily", { timezone: "UTC" });
   assert.equal(await daily.run(({ period }) => period.start.toISOString()), "2031-05-04T00:00:00.000Z");
 });
+
+test("work that blocks the event loop leaves no time for other claims", async (t) => {
+  const { store } = fakeStore(t);
+  // The fake's clock can only be advanced asynchronously, so this takes real time.
+  const lastStart = Date.now() + 5000;
+  const options = { deadline: lastStart + HOUR + 2000, workTimeMs: HOUR };
+  const block = t.mock.fn(() => {
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, lastStart + 500 - Date.now());
+  });
+  const names = ["x", "y", "z"];
+
+  const outcomes = await Promise.allSettled([
+    store.each("each", options).run(names, block, { concurrency: 3 }),
+    ...names.map((name) => store.lock(`lock/${name}`, options).run(block)),
+    ...names.map((name) => store.once(`once/${name}`, options).run(block)),
+  ]);
+
+  assert.equal(block.mock.callCount(), 1);
+  const codes = new Set(outcomes.flatMap(({ reason }) => reason?.code ?? []));
+  assert.deepEqual([...codes], ["ShutDown", "Unavailable"]);
+  for (const name of names) assert.equal((await store.once(`once/${name}`).inspect()).attempts, undefined);
+});

@@ -59,7 +59,11 @@ export class FakeStore implements AsyncDisposable {
 
   /** Creates a fake store that shares no state with any other. */
   constructor(options?: FakeStoreOptions) {
-    const { skipWaits = true, start } = checkOptions(options, { skipWaits: checkBoolean, start: checkTime }, "FakeStore");
+    const { skipWaits = true, start } = checkOptions(
+      options,
+      { skipWaits: checkBoolean, start: checkTime },
+      "FakeStore",
+    );
     this.#native = callAddon(() => new native.FakeStore(skipWaits, start));
 
     const store = this.#native.store();

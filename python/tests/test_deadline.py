@@ -175,3 +175,33 @@ def test_job_that_only_sat_out_an_outage_learns_of_the_lack_of_time(fake):
 def test_fake_starts_at_the_given_time(fake):
     start = fake.store.once_per("a", "@daily", timezone="UTC").run(lambda guard: guard.period.start)
     assert start == datetime(2031, 5, 4, tzinfo=UTC)
+
+
+@pytest.mark.parametrize("tool", ["lock", "once", "each"])
+def test_work_that_blocks_the_event_loop_leaves_no_time_for_other_claims(fake, tool):
+    options = {**IN_TIME, "ttl": 7200}
+    names = ["a/x", "a/y", "a/z"]
+    started = []
+
+    async def work(*_):
+        started.append(1)
+        fake.advance(3550)
+
+    async def run(name):
+        if tool == "once":
+            return await fake.store.once(name, **options).run_async(work)
+        async with fake.store.lock(name, **options):
+            return await work()
+
+    async def main():
+        each = fake.store.each("a", **options)
+        calls = [each.run_async(["x", "y", "z"], work, concurrency=3)] if tool == "each" else map(run, names)
+        return await asyncio.gather(*calls, return_exceptions=True)
+
+    errors = {type(outcome) for outcome in asyncio.run(main()) if outcome is not None}
+
+    assert (started, errors) == ([1], {leaselock.ShutDown if tool == "each" else leaselock.Unavailable})
+    fake.advance(0)
+    for name in names:
+        info = fake.store.once(name).inspect()
+        assert not info["holders"] and "attempts" not in info

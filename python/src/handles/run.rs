@@ -138,6 +138,10 @@ impl RunHandle {
         Some(Call::none(async move { Ok(read.await?) }))
     }
 
+    fn check_time(&self) -> Option<Failure> {
+        self.read(|run| run.guard().check_time())?.err().map(Failure::from)
+    }
+
     fn check_without_read(&self) -> Option<Failure> {
         self.read(Run::check_without_read)?.err().map(Failure::from)
     }

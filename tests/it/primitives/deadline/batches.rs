@@ -86,6 +86,26 @@ async fn survey_that_ends_late_serves_the_next_call() {
     assert_eq!((outcomes[0], outcomes[3]), (Err(ErrorKind::ShutDown), Ok(60)), "{outcomes:?}");
 }
 
+/// One invocation has the time to read about half of these records.
+#[tokio::test(start_paused = true)]
+async fn survey_that_outlasts_an_invocation_is_continued() {
+    let world = World::new();
+    world.bucket.configure(|profile| profile.page_size = Some(1000));
+    let (other, items) = (world.process().await, items(1500));
+    for item in &items {
+        other.once(format!("job/{item}")).run(async |_| Ok::<_, Error>(())).await.unwrap();
+    }
+    let function = Instance::in_world(world, 400 * MILLISECOND).await;
+
+    let mut calls = 1;
+    while let Err(error) = function.run_batch(&items, 4, async |_, _| panic!("is done")).await {
+        assert_eq!((error.kind(), calls < 6), (ErrorKind::ShutDown, true), "{error:#}");
+        calls += 1;
+    }
+
+    assert!(calls > 1);
+}
+
 #[tokio::test(start_paused = true)]
 async fn batch_whose_last_item_ends_late_succeeds() {
     let function = Instance::new(ROUND_TRIPS[0]).await;
@@ -124,6 +144,17 @@ async fn wait_for_another_worker_is_not_reported_as_busy() {
 
     assert_eq!(error.kind(), ErrorKind::ShutDown);
     assert_eq!(error.find::<Report>().expect("is the cause").done, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_in_an_outage_names_the_request_that_failed() {
+    let function = Instance::new(ROUND_TRIPS[0]).await;
+    function.connection.set_line(Line::Down);
+
+    let error = function.run_batch(&items(2), 2, async |_, _| Ok(())).await.unwrap_err();
+
+    assert_eq!(error.kind(), ErrorKind::ShutDown);
+    assert!(error.message().contains("last error"), "{error:#}");
 }
 
 /// The first slot runs out of time, and only then does the second one's item end badly.

@@ -153,6 +153,22 @@ async fn outage_before_the_work_is_not_reported_as_busy() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failed_work_that_overruns_waits_only_for_its_release() {
+    let function = Instance::new(ROUND_TRIPS[0]).await;
+    let once = function.store.once("a").options(function.options()).ttl(6 * LIMIT);
+    let work = async |_: &_| {
+        function.pass(LIMIT).await;
+        function.connection.set_line(Line::Hanging);
+        Err::<(), _>(Error::new(ErrorKind::Conflict, "bad data"))
+    };
+
+    let once = once.keep_output(true);
+    let result = function.world.clock.within(LIMIT + 2 * SECOND, once.run(work)).await;
+
+    assert_eq!(result.unwrap_err().kind(), ErrorKind::Conflict);
+}
+
+#[tokio::test(start_paused = true)]
 async fn unfinished_store_check_names_the_doctor() {
     let mut function = Instance::new(2 * ROUND_TRIPS[1]).await;
     let builder = function.world.builder().check_preconditions(true).simulate_bucket();

@@ -64,9 +64,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mistake: "short invocations begin the same survey forever",
         caught_by: Rust(
             "it",
-            "primitives::deadline::batches::survey_that_ends_late_serves_the_next_call",
+            "primitives::deadline::batches::survey_that_outlasts_an_invocation_is_continued",
         ),
-        edits: &[replace("src/lease/time_limit.rs", "times.work_end", "times.last_start")],
+        edits: &[replace("src/lease/time_limit.rs", "times.work_end", "times.return_by")],
     },
     Mutant {
         name: "batch-goes-on-after-panic",
