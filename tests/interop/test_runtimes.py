@@ -1,7 +1,6 @@
 """Tests the documentation's examples in the real runtimes.
 
-Lambda handlers run in AWS's runtime client against a fake Lambda service, and durable functions run in AWS's local
-runner. Every runtime listens only on the loopback interface.
+Lambda's durable functions run in AWS's local runner. Every runtime listens only on the loopback interface.
 
 `./test runtimes` installs the programs and starts MinIO.
 """
@@ -13,11 +12,8 @@ import os
 import queue
 import re
 import shutil
-import signal
 import socket
 import threading
-import time
-import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import psutil
@@ -26,7 +22,7 @@ from checks import LEASELOCK, ROOT, changed, expect, lines, wait_for
 from recipe_packages import code_of
 from two_hosts import ENDPOINT, MINIO, TwoHosts
 
-EXAMPLES = {title: code_of(title) for title in ["Lambda", "Dask", "Ray", "Spark", "Temporal"]}
+EXAMPLES = {title: code_of(title) for title in ["Dask", "Ray", "Spark", "Temporal"]}
 EXAMPLES["Durable"] = (ROOT / "docs/recipes/durable_function.py").read_text()
 
 SHOP = '''
@@ -54,15 +50,13 @@ def deploy(event):
 
 
 class Link:
-    """Delays client data by `delay` seconds, and records which days each connection has made requests for."""
+    """Records which days each connection has made requests for."""
 
-    delay = 0
     #: While this is set, every request fails by having its connection closed.
     is_down = False
 
     def __init__(self):
         self.days_by_connection = {}
-        self.requests = []
 
     def carry(self, data):
         if self.is_down:
@@ -70,8 +64,6 @@ class Link:
         # Each connection is handled on its own thread.
         days = self.days_by_connection.setdefault(threading.current_thread(), set())
         days.update(re.findall(rb"/orders/(day-\d+)", data))
-        self.requests += re.findall(rb"^[A-Z]+ /\S+(?= HTTP)", data)
-        time.sleep(self.delay)
 
 
 class JsonHandler(BaseHTTPRequestHandler):
@@ -132,158 +124,8 @@ class Runtime(TwoHosts):
         return lines(self.folder / "runs")
 
     def show(self, name):
-        """Returns a lock's record, bypassing the link and its delay."""
+        """Returns a lock's record, bypassing the link."""
         return json.loads(self.second.run("leaselock", "show", "--json", name, AWS_ENDPOINT=ENDPOINT))
-
-
-class RuntimeApi(JsonHandler):
-    """The subset of the Lambda Runtime API that a runtime client uses to fetch invocations and post their results."""
-
-    def do_GET(self):
-        event, time_limit = self.server.calls.get()
-        headers = {
-            "Lambda-Runtime-Aws-Request-Id": uuid.uuid4(),
-            "Lambda-Runtime-Deadline-Ms": int((time.time() + time_limit) * 1000),
-            "Lambda-Runtime-Invoked-Function-Arn": "arn:aws:lambda:us-east-1:000000000000:function:example",
-            "Lambda-Runtime-Trace-Id": f"Root={uuid.uuid4()}",
-            "Content-Type": "application/json",
-        }
-        self.reply(200, event, headers)
-
-    def do_POST(self):
-        result = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        # Freeze the process as early as possible, so that no background work can finish.
-        self.server.process.send_signal(signal.SIGSTOP)
-        self.reply(202, {"status": "OK"})
-        # The path ends in "response" or "error". That's all the service uses to decide whether to retry.
-        kind = self.path.rsplit("/", 1)[1]
-        self.server.results.put((kind, result["errorType"] if kind == "error" else result))
-
-
-class Function:
-    """One instance of the example's handler, running in AWS's runtime client. It's frozen between invocations."""
-
-    def __init__(self, test, host, **variables):
-        self.api = test.serve(ThreadingHTTPServer(("127.0.0.1", 0), RuntimeApi))
-        self.api.calls, self.api.results = queue.Queue(), queue.Queue()
-        variables["AWS_LAMBDA_RUNTIME_API"] = f"127.0.0.1:{self.api.server_port}"
-        self.process = host.start("python", "-m", "awslambdaric", "example.handler", **variables)
-        self.api.process = self.process
-
-    def begin(self, day, time_limit=60):
-        self.api.calls.put(({"day": day}, time_limit))
-        self.process.send_signal(signal.SIGCONT)
-
-    def result(self):
-        """Returns either ("response", the handler's return value) or ("error", its exception's class name)."""
-        self.process.runs_until("the result of the call", lambda: not self.api.results.empty())
-        return self.api.results.get()
-
-    def call(self, day, time_limit=60):
-        self.begin(day, time_limit)
-        return self.result()
-
-
-class TestLambda(Runtime):
-    title, lock = "Lambda", "orders/load"
-
-    def test_failed_work_is_an_error_and_leaves_the_lock_free(self):
-        (self.folder / "broken-monday").touch()
-        expect(Function(self, self.first).call("monday"), ("error", "ConnectionError"), "the result")
-        expect(self.show(self.lock)["state"], "free", "the lock of the frozen function")
-
-    def test_absent_store_is_an_error(self):
-        function = Function(self, self.first, AWS_ENDPOINT="http://127.0.0.1:9")
-        expect(function.call("monday", time_limit=5), ("error", "Unavailable"), "the result")
-        expect(self.runs(), [], "the runs")
-
-    def test_warm_call_asks_only_for_its_lock(self):
-        function = Function(self, self.first)
-        expect(function.call("monday"), ("response", "loaded monday"), "the first result")
-        self.link.requests.clear()
-        expect(function.call("tuesday"), ("response", "loaded tuesday"), "the second result")
-        # Compare sets rather than counting requests, because hedging can duplicate a slow request.
-        record = f"/{self.bucket}/locks/{self.lock}.lock".encode()
-        expect(set(self.link.requests) - {b"GET " + record}, {b"PUT " + record}, "the requests beside a read")
-
-    def test_freezes_during_the_monthly_check_fail_no_call(self):
-        def cache(method="GET", body=b""):
-            return self.request(method, "locks/.leaselock/checked-1", body)
-
-        aged = re.sub(rb"^\d+", b"%d" % (time.time() - 100 * 86400), cache())
-        cache("PUT", aged)
-        # Slow the link down so that the store check spans several calls.
-        self.link.delay = 0.05
-        function = Function(self, self.first)
-
-        def call_until(what, condition):
-            def call():
-                expect(function.call("monday"), ("response", "loaded monday"), "the result")
-                return condition()
-
-            wait_for(what, call)
-
-        self.link.requests.clear()
-        call_until("the check", lambda: any(b"/check-" in request for request in self.link.requests))
-        expect(cache(), aged, "the cache while the function is frozen in its check")
-        expect(Function(self, self.second).call("tuesday"), ("response", "loaded tuesday"), "the result of another")
-        call_until("a new result of the check", lambda: cache() != aged)
-        expect(function.process.output().count("over 90 days ago"), 1, "the number of warnings")
-
-    def test_frozen_function_holds_no_lock(self):
-        functions = [Function(self, host) for host in self.hosts]
-        for number, function in enumerate(functions * 2):
-            expect(function.call(f"day-{number}"), ("response", f"loaded day-{number}"), "the result")
-            # On a busy host, the signal doesn't take effect until the process is next scheduled.
-            wait_for(
-                "the freeze", lambda pid=function.process.pid: psutil.Process(pid).status() == psutil.STATUS_STOPPED
-            )
-            expect(self.show(self.lock)["state"], "free", "the lock of a frozen function")
-
-    def queue_behind_a_holder(self, time_limit):
-        holder = self.second.start("leaselock", "run", self.lock, "--", "sleep", 600)
-        holder.runs_until("the lock", lambda: self.show(self.lock)["holders"])
-        # Slow the link down, or a background cleanup would finish before we could detect it.
-        self.link.delay = 0.5
-
-        function = Function(self, self.first)
-        function.begin("monday", time_limit)
-        function.process.runs_until("a waiter", lambda: self.show(self.lock)["waiters"])
-        return holder, function
-
-    def test_busy_lock_is_an_error_and_leaves_no_waiter(self):
-        _, function = self.queue_behind_a_holder(time_limit=50)
-        expect(function.result(), ("error", "Timeout"), "the result")
-        expect(self.show(self.lock)["waiters"], [], "the queue")
-        expect(self.runs(), [], "the runs")
-
-    def test_call_that_has_waited_leaves_nothing_behind(self):
-        holder, function = self.queue_behind_a_holder(time_limit=300)
-        holder.terminate()
-        expect(function.result(), ("response", "loaded monday"), "the result")
-        lock = self.show(self.lock)
-        expect((lock["state"], lock["waiters"]), ("free", []), "the lock and its queue")
-
-    def test_call_after_a_kill_gets_the_lock_within_its_time_limit(self):
-        killed, other = [Function(self, host) for host in self.hosts]
-        (self.folder / "hold").touch()
-        killed.begin("monday")
-        killed.process.runs_until("the work", self.runs)
-        expect(other.call("monday", time_limit=31), ("error", "Timeout"), "a call beside the first")
-
-        killed.process.kill()
-        (self.folder / "hold").unlink()
-        expect(other.call("monday"), ("response", "loaded monday"), "the call after the kill")
-        expect(self.runs(), ["monday", "monday"], "the runs")
-
-    def test_long_freeze_causes_no_warning(self):
-        function = Function(self, self.first)
-        expect(function.call("monday"), ("response", "loaded monday"), "the first result")
-        # Sleep for longer than the example's TTL.
-        time.sleep(12)
-        expect(function.call("tuesday"), ("response", "loaded tuesday"), "the result after the freeze")
-        expect(function.call("wednesday"), ("response", "loaded wednesday"), "the next result")
-        expect(re.findall("the lease is .*", function.process.output()), [], "the warnings")
 
 
 #: Runs one execution. After each attempt of a step, it asks the test whether to deliver the result to the engine. The

@@ -1,4 +1,5 @@
 // Runs handlers in the AWS Lambda runtime interface client, against a fake Lambda service.
+// tests/interop/test_deadlines.py takes the README.md handler through outages and time limits.
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
@@ -27,24 +28,10 @@ import { Messages, PATIENCE_MS } from "./stage.mjs";
 
 const README = readFileSync(new URL("../../README.md", import.meta.url), "utf8");
 const README_HANDLER = README.match(/^\/\/ index\.mjs\n.*?(?=^```)/ms)[0];
-/** The time that the README.md handler reserves for its work and the release. */
-const RESERVE_MS = 30_000;
 
-const SHOP = `export async function loadOrders(day) {
-  if (day === "someday") throw new Error("no such day");
-  return "loaded " + day;
+const SHOP = `export async function ship(order) {
+  if (order === "unknown") throw new Error("no such order");
 }`;
-
-/** Starts a proxy to `endpoint` that delays everything a client sends by half a second. Returns its address. */
-async function slowLinkTo(t, endpoint) {
-  const { hostname, port } = new URL(endpoint);
-  async function* delayed(pieces) {
-    for await (const piece of pieces) yield await setTimeout(500, piece);
-  }
-  // Ignore pipeline errors: a client disconnecting isn't a test failure.
-  const relay = createRelay((client) => pipeline(client, delayed, connect(port, hostname), client, () => {}));
-  return `http://${await listen(t, relay)}`;
-}
 
 /**
  * Starts a proxy to `endpoint` that logs every request in `requests`, and makes the last store check look 40 days old.
@@ -145,13 +132,13 @@ class Instance {
   }
 
   /** Invokes the function, and returns what the client reported: either `{ response }` or `{ error }`. */
-  async call(event, timeLimitMs = PATIENCE_MS) {
+  async call(event) {
     const id = randomUUID();
     this.program.kill("SIGCONT");
     const client = await this.program.runsUntil("it asked for a call", () => this.#idleClients.shift());
     client.writeHead(200, {
       "Lambda-Runtime-Aws-Request-Id": id,
-      "Lambda-Runtime-Deadline-Ms": Date.now() + timeLimitMs,
+      "Lambda-Runtime-Deadline-Ms": Date.now() + PATIENCE_MS,
       "Lambda-Runtime-Invoked-Function-Arn": "arn:aws:lambda:us-east-1:000000000000:function:example",
       "Content-Type": "application/json",
     });
@@ -162,37 +149,16 @@ class Instance {
 }
 
 describe("Lambda", { concurrency: true }, () => {
-  test("a frozen function holds no lock, whether its work has returned or thrown", async (t) => {
+  test("a frozen function holds no key, whether its work has returned or thrown", async (t) => {
     const instance = await Instance.ofReadme(t, url);
-    const lock = rival.lock("orders/load");
-    assert.deepEqual(await instance.call({ day: "monday" }), { response: "loaded monday" });
-    assert.equal((await lock.inspect()).state, "free");
-    assert.equal((await instance.call({ day: "someday" })).error?.errorMessage, "no such day");
-    assert.equal((await lock.inspect()).state, "free");
-    assert.deepEqual(await instance.call({ day: "tuesday" }), { response: "loaded tuesday" });
+    const order = randomUUID();
+    assert.deepEqual(await instance.call({ order }), { response: null });
+    assert.ok((await rival.once(`ship/${order}`).inspect()).done);
+    assert.equal((await instance.call({ order: "unknown" })).error?.errorMessage, "no such order");
+    assert.deepEqual((await rival.lock("ship/unknown").inspect()).holders, []);
   });
 
-  test("a call that has waited in vain fails and leaves the queue, and its retry does the work", async (t) => {
-    const ownUrl = new URL(url.replace("?", "/busy?"));
-    const lock = open(ownUrl.href).lock("orders/load");
-    // Use a slow link. On a fast one, even a background cleanup would finish before we could check.
-    ownUrl.searchParams.set("aws_endpoint", await slowLinkTo(t, ownUrl.searchParams.get("aws_endpoint")));
-    const instance = await Instance.ofReadme(t, ownUrl.href);
-
-    await lock.run(async () => {
-      const result = instance.call({ day: "monday" }, RESERVE_MS + 20_000);
-      await instance.program.runsUntil(
-        "it had joined the queue",
-        async () => (await lock.inspect()).waiters.length,
-        250,
-      );
-      assert.equal((await result).error?.errorType, "BusyError");
-      assert.deepEqual((await lock.inspect()).waiters, []);
-    });
-    assert.deepEqual(await instance.call({ day: "monday" }), { response: "loaded monday" });
-  });
-
-  test("freezes during the monthly check fail no call, and later calls ask only for their lock", async (t) => {
+  test("freezes during the monthly check fail no call, and later calls ask only for their key", async (t) => {
     const [ownUrl, requests] = [new URL(url.replace("?", "/monthly?")), []];
     ownUrl.searchParams.set("aws_endpoint", await agingLinkTo(t, ownUrl.searchParams.get("aws_endpoint"), requests));
     await open(ownUrl.href)
@@ -204,22 +170,14 @@ describe("Lambda", { concurrency: true }, () => {
     const hasSent = (pattern) => requests.some((request) => pattern.test(request));
     const callUntil = (what, condition) =>
       instance.program.runsUntil(what, async () => {
-        assert.deepEqual(await instance.call({ day: "monday" }), { response: "loaded monday" });
+        assert.deepEqual(await instance.call({ order: randomUUID() }), { response: null });
         return condition();
       });
 
     await callUntil("the check had begun", () => hasSent(/\/check-/));
     assert.ok(!hasSent(/^PUT .*checked-1/), "the function is frozen in its check");
     await callUntil("the check had passed", () => hasSent(/^PUT .*checked-1/));
-    await callUntil("a call needed only its lock", () => requests.splice(0).every((it) => it.endsWith("load.lock")));
-  });
-
-  test("a call fails if the store is away", async (t) => {
-    const away = new URL(url);
-    away.searchParams.set("aws_endpoint", "http://127.0.0.1:9");
-    const instance = await Instance.ofReadme(t, away.href);
-    const { error } = await instance.call({ day: "monday" }, RESERVE_MS + 1000);
-    assert.equal(error?.errorType, "UnavailableError");
+    await callUntil("a call needed only its key", () => requests.splice(0).every((it) => it.includes("/ship/")));
   });
 
   test("a guard that is kept from one call to the next reports its loss", async (t) => {

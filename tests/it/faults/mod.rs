@@ -18,7 +18,6 @@ mod environment_faults;
 mod freezes;
 mod hedging;
 mod identity;
-mod lambda_handler;
 mod late_creation;
 mod late_renewals;
 mod newcomers;
