@@ -224,7 +224,26 @@ job-runners() {
     )
 }
 
-step runtimes "Runs the examples for Lambda, its durable functions, Dask, Ray, Spark and Temporal in those runtimes" \
+# To test other builds of the library, set LEASELOCK_BUILD to their directory. For release builds, it's target/release:
+#   cargo build --release -p leaselock -p leaselock-node -p leaselock-python --lib --example lambda_handler
+step deadlines "Runs the three Lambda handlers through outages, in a mock of Lambda that freezes and kills them" \
+    suite=interop emulators=minio
+deadlines() {
+    build
+    [[ -n ${LEASELOCK_BUILD-} ]] || build_targets --example lambda_handler
+    await_emulators
+    # The client gets its own environment. Install in a subshell, so that the tests keep their own Python.
+    (from_pypi lambda-python "$(tests/interop/recipe_packages.py Lambda)")
+    (
+        LEASELOCK_BUILD=$(realpath "${LEASELOCK_BUILD:-target/debug}")
+        export LEASELOCK_BUILD
+        python_extension=$LEASELOCK_BUILD/lib_leaselock.so use_python_package
+        node_addon=$LEASELOCK_BUILD/libleaselock_node.so use_node_package
+        run_interop test_deadlines.py -n 16 --dist worksteal
+    )
+}
+
+step runtimes "Runs the examples for Lambda's durable functions, Dask, Ray, Spark and Temporal in those runtimes" \
     suite=interop emulators=minio packages=default-jre-headless
 runtimes() {
     build
@@ -232,7 +251,7 @@ runtimes() {
     # The package versions are pinned in the recipes. Install in a subshell, so that the tests keep their own Python.
     # shellcheck disable=SC2046 # The output is a list.
     (from_pypi runtimes aws-durable-execution-sdk-python-testing==1.4.0 \
-        $(tests/interop/recipe_packages.py Lambda Dask Ray Spark Temporal) \
+        $(tests/interop/recipe_packages.py Dask Ray Spark Temporal) \
         $(sed -n 's/^# pip install //p' docs/recipes/durable_function.py))
     (
         from_conda temporal temporalio-cli==1.7.0
