@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileTypeExt;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 
 use nix::sys::signal::{Signal, killpg, raise};
 use nix::unistd::{Pid, getpgrp, tcgetpgrp, tcsetpgrp};
@@ -18,6 +18,11 @@ use crate::sys::process;
 
 /// The process group that this process last moved to the foreground.
 static LAST_GIVEN: AtomicI32 = AtomicI32::new(0);
+/// The [`SLOT`] that did so.
+static LAST_SLOT: AtomicUsize = AtomicUsize::new(0);
+
+// The number of the slot of `each` whose child the current task supervises.
+tokio::task_local!(pub(crate) static SLOT: usize);
 
 #[derive(Debug)]
 pub(crate) struct Terminal {
@@ -53,6 +58,11 @@ impl Terminal {
         !self.is_ours() && self.belongs_to(Pid::from_raw(LAST_GIVEN.load(Ordering::Relaxed)))
     }
 
+    /// Returns whether the terminal is with the child of this `slot` of `each`.
+    pub(crate) fn is_lent_to(&self, slot: usize) -> bool {
+        self.is_lent() && LAST_SLOT.load(Ordering::Relaxed) == slot
+    }
+
     /// Returns whether the child should start in the foreground. It shouldn't if:
     ///
     /// - We're in the background. The child would take the terminal from the shell.
@@ -70,6 +80,7 @@ impl Terminal {
     /// The caller must first check who has the terminal, or this could take it from the shell.
     pub(crate) fn give(&self, group: Pid) {
         if let Some(device) = &self.device {
+            LAST_SLOT.store(SLOT.try_get().unwrap_or_default(), Ordering::Relaxed);
             // If we're in the background, this call would normally stop us with SIGTTOU. An error
             // means that the group or the terminal is gone.
             let _ = descriptor::with_sigttou_blocked(|| tcsetpgrp(device.as_fd(), group));

@@ -23,7 +23,7 @@ use crate::supervisor::job::Job;
 use crate::supervisor::report::RunOutcome;
 use crate::supervisor::term::{Summary, Term, TermEnd};
 use crate::sys::signals::Signals;
-use crate::sys::terminal::CtrlC;
+use crate::sys::terminal::{self, CtrlC};
 use crate::watchdog::protocol::{Item, ToWatchdog};
 
 pub(super) struct ItemLoop<'a> {
@@ -152,7 +152,8 @@ impl<'a> ItemLoop<'a> {
 
         let tag = self.slot.marker.as_ref().map_or_default(|it| it.tag_of(&item.text));
         self.slot.watchdog.send(&ToWatchdog::Item(item));
-        let end = tag::OF_MESSAGES.scope(tag, Box::pin(term.run(AnyGuard::Run(run)))).await;
+        let work = terminal::SLOT.scope(self.slot.number, Box::pin(term.run(AnyGuard::Run(run))));
+        let end = tag::OF_MESSAGES.scope(tag, work).await;
 
         self.ctrl_c = summary.ctrl_c;
         // A child that prompts takes over the terminal, so ^C reaches only that child. Pass it on,
