@@ -13,7 +13,7 @@ use proto::types::time::WallTime;
 
 use crate::inspect::{EndReason, HolderInfo, LockInfo, LockState, Owner, PastHolder, PeriodInfo};
 use crate::status::periods::{Periods, latest_schedule};
-use crate::status::verdict::{Health, JobStatus};
+use crate::status::verdict::{Health, JobStatus, PeriodOutcome};
 
 /// How far a host's timestamp may differ from the store's when neither clock is wrong. A bucket's
 /// timestamps have one-second resolution, and lag by a few seconds.
@@ -191,10 +191,12 @@ fn by_periods(
         activity.describe(now),
     ]);
 
-    // Mention a recent failure, such as a dead host, even if another host has since done the work.
+    // Mention a failure, such as a dead host, even if another host has since done the work. Stop
+    // once a later period has succeeded.
+    let succeeded = verdict.periods.iter().rfind(|it| it.outcome == PeriodOutcome::Succeeded);
     if verdict.why.is_none()
         && let Some(failure) = info.last_failure()
-        && verdict.periods.first().is_some_and(|oldest| failure.from >= oldest.start)
+        && succeeded.is_some_and(|latest| failure.from >= latest.start)
     {
         let ago = describe_duration(between(failure.ended_at(), now));
         let failures = describe_failures(failure, Some(&periods));

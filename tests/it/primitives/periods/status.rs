@@ -125,7 +125,7 @@ async fn failure_alarms_except_during_the_first_retry_in_its_period() {
     assert_eq!(row(&world).await, (Health::Failing, false, "x>".into()));
     next.finish(&()).await.expect("records");
     assert_eq!(row(&world).await, (Health::Ok, true, "x+".into()));
-    assert!(verdict(&world).await.why.expect("remembers").contains("ago: exit 1 on "));
+    assert_eq!(verdict(&world).await.why, None, "a later period has succeeded");
 }
 
 #[tokio::test(start_paused = true)]
@@ -552,6 +552,11 @@ async fn reason_names_all_hosts_that_have_failed_in_the_period() {
     succeed(&new_job(&world, "@hourly").await).await;
     let why = verdict(&world).await.why.expect("remembers");
     assert!(why.starts_with("recovered") && why.ends_with(expected), "{why}");
+
+    world.clock.pass(HOUR).await;
+    assert!(verdict(&world).await.why.is_some(), "no later period has succeeded yet");
+    succeed(&new_job(&world, "@hourly").await).await;
+    assert_eq!(verdict(&world).await.why, None);
 }
 
 #[tokio::test(start_paused = true)]
