@@ -245,7 +245,9 @@ pub(crate) enum Command {
     /// says how many. They may include a failed or crashed item, which `show BATCH` names.
     #[command(after_help = help::short!("ls"), after_long_help = help::long!("ls"))]
     Ls(LsArgs),
-    /// Show one lock: its holders, waiters, payload and history
+    /// Show a lock, key, batch or folder
+    ///
+    /// For a lock, this shows its holders, waiters, payload and history.
     ///
     /// For a `run --once` key, this also shows the result, the failed attempts and the period.
     /// A job's cursor, in quotes, is what its next run receives.
@@ -284,11 +286,11 @@ pub(crate) enum Command {
     /// In a terminal, `break` asks for confirmation. In a script, pass --expect-token or --force.
     #[command(after_help = help::short!("break"), after_long_help = help::long!("break"))]
     Break(BreakArgs),
-    /// Erase --once keys' successes or failures so that they run again
+    /// Make work run again, or set a job's cursor
     ///
-    /// The history then shows `forgotten` for a success, or `reset` for failed attempts. For a
-    /// --once-per job, the period is erased too, so the next run does not warn about missed
-    /// periods.
+    /// `forget` erases the successes or failures of --once keys. The history then shows `forgotten`
+    /// for a success, or `reset` for failed attempts. For a --once-per job, the period is erased
+    /// too, so the next run does not warn about missed periods.
     ///
     /// Work that is still running is not affected; use `break` to stop it. But a run whose lease
     /// has expired is ended and forgotten. If it was only paused, its work runs again, unless it
