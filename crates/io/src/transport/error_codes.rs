@@ -457,6 +457,12 @@ const KNOWN_ERRORS: &[KnownError] = &[
         hint: "a proxy in front of the store must forward all headers unchanged, and have its cache off",
     },
     KnownError {
+        matchers: &[(Google, Phrase("Provided scope(s) are not authorized"))],
+        retry_class: RetryClass::Permanent(PermissionDenied),
+        message: "the login's access scopes forbid the request, whatever its IAM roles allow",
+        hint: "give the VM or node pool the access scope cloud-platform; the default is read-only",
+    },
+    KnownError {
         matchers: &[(Azure, Codes(&["KeyBasedAuthenticationNotPermitted"]))],
         retry_class: RetryClass::Permanent(PermissionDenied),
         message: "the account does not allow Shared Key authorization",

@@ -305,7 +305,7 @@ fn explain_no_connection(error: &NoConnection) -> Error {
         return too_many_open_files();
     } else if says(&["CaUsedAsEndEntity"]) {
         let hint = "create a server certificate with `openssl req -x509 -addext \
-                    basicConstraints=critical,CA:FALSE`";
+                    basicConstraints=critical,CA:FALSE -addext extendedKeyUsage=serverAuth`";
         (address_error, format!("the TLS certificate of {store} is a CA certificate"), hint)
     } else if let Some(file) = chain(&**source).find_map(|it| it.downcast_ref::<UnusableCaFile>()) {
         let message = format!("{file}, and the TLS certificate of {store} is not trusted");
@@ -416,6 +416,13 @@ mod tests {
     fn url_is_not_blamed_once_the_store_has_responded() {
         assert_eq!(no_connection("UnknownIssuer", false).kind(), ErrorKind::InvalidUrl);
         assert_eq!(no_connection("UnknownIssuer", true).kind(), ErrorKind::Unavailable);
+    }
+
+    /// Apple's verifier refuses a certificate without this extended key usage.
+    #[test]
+    fn advised_certificate_is_one_for_a_server() {
+        let error = no_connection("CaUsedAsEndEntity", false);
+        assert!(error.hint().unwrap().contains("-addext extendedKeyUsage=serverAuth"));
     }
 
     #[test]

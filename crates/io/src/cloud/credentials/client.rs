@@ -197,7 +197,7 @@ struct CredentialClient {
 impl HttpService for CredentialClient {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let CredentialConnector { clock, clients, observed, .. } = &self.connector;
-        set_identity_secret(&mut request, clients.variables());
+        adapt_to_app_service(&mut request, clients.variables());
         loop {
             let result = self.send(request.clone()).await;
             let may_be_starting = is_for_metadata_service(&request)
@@ -389,13 +389,18 @@ fn is_direct(request: &HttpRequest) -> bool {
 
 /// Sets the secret on an Azure managed identity request from the store's `variables`. This replaces
 /// the one that `object_store` took from the process's environment.
-fn set_identity_secret(request: &mut HttpRequest, variables: &Variables) {
+///
+/// A service that takes a secret also has another name for the identity's resource ID. It would
+/// ignore a VM's `msi_res_id`, and issue a token for the system-assigned identity.
+fn adapt_to_app_service(request: &mut HttpRequest, variables: &Variables) {
     let headers = request.headers_mut();
     headers.remove(IDENTITY_SECRET);
     if headers.contains_key(AZURE_METADATA)
         && let Some(Ok(secret)) = variables.get("IDENTITY_HEADER").map(HeaderValue::from_str)
     {
         headers.insert(IDENTITY_SECRET, secret);
+        let uri = request.uri().to_string().replace("&msi_res_id=", "&mi_res_id=");
+        *request.uri_mut() = uri.parse().expect("only a letter of the query is gone");
     }
 }
 
