@@ -70,6 +70,8 @@ mod idempotency_key;
 mod keep_stderr;
 mod lease;
 mod ls;
+#[cfg(target_os = "linux")]
+mod macos;
 mod multi_lock_and_quorum;
 mod nested;
 mod once;

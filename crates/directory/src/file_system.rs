@@ -6,6 +6,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use rustix::fs::fsync;
+use rustix::io::Errno;
+
 use crate::error::{DirectoryError, found};
 
 /// Programs that mount a bucket as a directory. In `/proc/self/mountinfo`, the program's name
@@ -81,8 +84,24 @@ pub(crate) fn is_mount_point(path: &Path) -> bool {
     matches!((device(path), path.parent().and_then(device)), (Some(own), Some(above)) if own != above)
 }
 
-/// Returns whether `root` is on a local file system. Unknown file systems count as remote, as does
-/// every file system on platforms other than Linux.
+/// Makes `file` durable, like [`File::sync_all`].
+///
+/// On macOS, `sync_all` uses `F_FULLFSYNC`, which SMB mounts refuse. We then fall back to `fsync`,
+/// as Go does.
+///
+/// # Errors
+///
+/// Fails if the file system can't write the file, or supports neither call.
+#[doc(hidden)]
+pub fn sync_file(file: &File) -> io::Result<()> {
+    match file.sync_all() {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::NOTSUP) => Ok(fsync(file)?),
+        result => result,
+    }
+}
+
+/// Returns whether `root` is on a local file system. Unknown file systems count as remote.
+#[cfg(target_os = "linux")]
 fn is_local(root: &Path) -> bool {
     /// Magic numbers of bcachefs, btrfs, ext2 to ext4, F2FS, overlayfs, ramfs, tmpfs, XFS and ZFS.
     /// See `statfs(2)` and the kernel's `magic.h`.
@@ -98,11 +117,19 @@ fn is_local(root: &Path) -> bool {
         0x2fc1_2fc1,
     ];
     #[allow(clippy::unnecessary_cast, reason = "its type differs by machine")]
-    #[cfg(target_os = "linux")]
-    let kind = |root| rustix::fs::statfs(root).ok().map(|found| found.f_type as i64);
-    #[cfg(not(target_os = "linux"))]
-    let kind = |_| None::<i64>;
-    kind(root).is_some_and(|kind| LOCAL.contains(&kind))
+    rustix::fs::statfs(root).is_ok_and(|found| LOCAL.contains(&(found.f_type as i64)))
+}
+
+/// Returns whether `root` is on APFS or HFS+.
+#[cfg(target_vendor = "apple")]
+fn is_local(root: &Path) -> bool {
+    let name = rustix::fs::statfs(root).map(|found| found.f_fstypename.map(|letter| letter as u8));
+    name.is_ok_and(|name| name.starts_with(b"apfs\0") || name.starts_with(b"hfs\0"))
+}
+
+#[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
+fn is_local(_root: &Path) -> bool {
+    false
 }
 
 /// Looks up the mount's file system type and source in `/proc/self/mountinfo`.

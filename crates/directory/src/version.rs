@@ -13,7 +13,7 @@ use std::path::Path;
 use bytes::Bytes;
 use chrono::{DateTime, Utc};
 use object_store::{Attribute, Attributes, Error, ObjectMeta, PutPayload};
-use rustix::fs::OFlags;
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, chmodat};
 use serde::{Deserialize, Serialize};
 
 use crate::error::generic;
@@ -110,6 +110,10 @@ impl NewVersion {
         // byte.
         let link = || symlink(OsStr::from_bytes(&Bytes::from(self.0.clone())), path);
         if links && self.0.content_length() <= LONGEST_LINK && link().is_ok() {
+            // macOS applies the umask to a link, which could keep other users from reading it.
+            if cfg!(target_vendor = "apple") {
+                let _ = chmodat(CWD, path, Mode::from_raw_mode(0o444), AtFlags::SYMLINK_NOFOLLOW);
+            }
             return Ok(None);
         }
         let mut file = File::create_new(path)?;

@@ -216,6 +216,9 @@ impl<'a> TempHandleFile<'a> {
         let mut file = create_beside(self.path).map_err(unwritable)?;
         writeln!(file, "{}", handle.to_json()).map_err(unwritable)?;
         // Without a sync, a power cut could persist the rename but not the contents.
+        #[cfg(unix)]
+        leaselock_directory::sync_file(file.as_file()).map_err(unwritable)?;
+        #[cfg(windows)]
         file.as_file().sync_all().map_err(unwritable)?;
 
         match file.persist_noclobber(self.path) {
