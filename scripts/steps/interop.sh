@@ -88,7 +88,7 @@ object-keys() {
     (
         use_python_package
         use_node_package
-        from_pypi key-readers azure-storage-blob==12.31.1 boto3==1.43.117 obstore==0.12.1 pyarrow==26.0.1 "$pinned_pytest"
+        from_pypi key-readers azure-storage-blob==12.32.1 boto3==1.45.16 obstore==0.12.1 pyarrow==26.0.1 "$pinned_pytest"
         run_interop test_keys.py
     )
 }
@@ -101,7 +101,7 @@ moving() {
     (
         use_python_package
         from_conda copying-programs jq==1.8.2 rclone==1.73.3 rsync==3.4.4
-        from_pypi aws-command awscli==1.46.2
+        from_pypi aws-command awscli==1.46.3
         run_interop test_moving.py -n 4
     )
 }
@@ -130,7 +130,7 @@ data-tools() {
         install_node
         from_conda jq jq==1.8.2
         # The AWS CLI gets its own environment, so that its dependencies can't conflict with those of s3fs.
-        from_pypi aws-command awscli==1.46.2
+        from_pypi aws-command awscli==1.46.3
         from_pypi file-tools adlfs==2026.8.0 duckdb==2.0.1 gcsfs==2026.12.0 \
             opendal==0.47.12 polars==2.2.0 psutil==7.2.2 pyarrow==26.0.1 "$pinned_pytest" \
             "$(sed -n 's/^# pip install //p' docs/recipes/publish_draft.py)"
@@ -158,7 +158,7 @@ pipeline-histories() {
     (
         use_pipeline_tools
         from_conda postgres postgresql==18.6
-        from_pypi postgres-driver psutil==7.2.2 'psycopg[binary]==3.3.9' "$pinned_pytest" "$pinned_xdist"
+        from_pypi postgres-driver psutil==7.2.2 'psycopg[binary]==3.3.11' "$pinned_pytest" "$pinned_xdist"
         export NIGHTLY_SEEDS=${NIGHTLY_SEEDS:-2 3 4} NIGHTLY_LAPS=${NIGHTLY_LAPS:-3}
         run_interop test_cursor_pipeline.py tests/interop/test_nightly_postgres.py \
             tests/interop/test_nightly_pipeline.py::test_{history,scene_goes_wrong_without} -n 6 --dist worksteal
@@ -170,7 +170,7 @@ step databases "Runs the recipe sql_fence.py on SQLite, PostgreSQL, MariaDB and 
 databases() (
     from_conda postgres postgresql==18.6
     # Unlike DuckDB 2, this version doesn't report a row count.
-    from_pypi sql-drivers duckdb==1.5.6 psutil==7.2.2 'psycopg[binary]==3.3.9' PyMySQL==1.2.4 "$pinned_pytest"
+    from_pypi sql-drivers duckdb==1.5.6 psutil==7.2.2 'psycopg[binary]==3.3.11' PyMySQL==1.2.4 "$pinned_pytest"
     run_interop test_databases.py
 )
 
@@ -201,7 +201,7 @@ permissions() {
 step schemas "Checks the workflows and manifests against their schemas" \
     suite=interop
 schemas() (
-    from_pypi schemas check-jsonschema==0.39.0 kubernetes-validate==1.37.0
+    from_pypi schemas check-jsonschema==0.40.0 kubernetes-validate==1.37.0
     from_conda actionlint actionlint==1.7.12
     # Without shellcheck, actionlint silently skips the scripts embedded in a workflow.
     install_shellcheck
