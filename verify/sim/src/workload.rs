@@ -255,9 +255,8 @@ impl User {
         }
         let label = options.group.map_or_else(|| format!("c{call}"), HandoffGroup::label);
         let wanted = if options.campaigns {
-            LockOrElection::Election(
-                self.store.election(self.plan.name_of(which)).ttl(options.ttl).owner(label),
-            )
+            let election = self.store.election(self.plan.name_of(which));
+            LockOrElection::Election(Box::new(election.ttl(options.ttl).owner(label)))
         } else {
             LockOrElection::Lock(options.lock.clone().owner(label))
         };

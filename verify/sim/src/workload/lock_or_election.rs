@@ -12,7 +12,7 @@ use leaselock::{Lock, LockGuard, ReleaseOutcome, Result};
 /// A lock to acquire, or an election to win.
 pub(super) enum LockOrElection {
     Lock(Lock),
-    Election(Election),
+    Election(Box<Election>),
 }
 
 /// A held lock, or a leadership.
