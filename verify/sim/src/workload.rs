@@ -258,7 +258,7 @@ impl User {
             let election = self.store.election(self.plan.name_of(which));
             LockOrElection::Election(Box::new(election.ttl(options.ttl).owner(label)))
         } else {
-            LockOrElection::Lock(options.lock.clone().owner(label))
+            LockOrElection::Lock(Box::new(options.lock.clone().owner(label)))
         };
         let limit = self.draw_timeout();
         self.with_world(|world| world.expect_return(call, mode, limit, Claim::ALONE));

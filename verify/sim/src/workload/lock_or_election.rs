@@ -11,7 +11,7 @@ use leaselock::{Lock, LockGuard, ReleaseOutcome, Result};
 
 /// A lock to acquire, or an election to win.
 pub(super) enum LockOrElection {
-    Lock(Lock),
+    Lock(Box<Lock>),
     Election(Box<Election>),
 }
 
