@@ -109,7 +109,7 @@ async fn survey_that_outlasts_an_invocation_is_continued() {
 #[tokio::test(start_paused = true)]
 async fn batch_whose_last_item_ends_late_succeeds() {
     let function = Instance::new(ROUND_TRIPS[0]).await;
-    let work = async |_: &str, _: &LockGuard| Ok(function.pass(WORK_TIME).await);
+    let work = async |_: &str, _: &LockGuard| function.work(WORK_TIME).await;
 
     let report = function.run_batch(&items(2), 1, work).await.unwrap();
 
@@ -170,11 +170,12 @@ async fn late_failure_wins_over_the_lack_of_time() {
             let function = Instance::new(ROUND_TRIPS[0]).await;
             let work = async |item: &str, _: &LockGuard| {
                 if item != late_item {
-                    return Ok(function.pass(LAST_START).await);
+                    return function.work(LAST_START).await;
                 }
                 function.pass(LAST_START + SECOND).await;
                 let line = outage.ok_or_else(|| Error::new(ErrorKind::Conflict, "bad data"))?;
-                Ok(function.connection.set_line(line))
+                function.connection.set_line(line);
+                Ok(())
             };
 
             let error = function.run_batch(&items(9), 2, work).await.unwrap_err();
@@ -191,7 +192,7 @@ async fn outage_at_any_moment_ends_the_call_in_time() {
         let (function, started) = (Instance::new(200 * MILLISECOND).await, Cell::new(0));
         let work = async |_: &str, _: &LockGuard| {
             started.update(|count| count + 1);
-            Ok(function.pass(SECOND / 2).await)
+            function.work(SECOND / 2).await
         };
         let outage = async {
             function.pass(step * 170 * MILLISECOND).await;

@@ -99,7 +99,7 @@ async fn call_runs_its_work_in_time_or_costs_no_attempt() {
         let function = Instance::new(ROUND_TRIPS[1]).await;
         let other = function.world.process().await;
         let held = other.lock("a").acquire().await.unwrap();
-        let work = async |_: &_| Ok::<_, Error>(function.pass(WORK_TIME).await);
+        let work = async |_: &_| function.work(WORK_TIME).await;
 
         let once = function.store.once("a");
         let running = function.invoke(async |it| once.options(it).run(work).await);
@@ -257,7 +257,10 @@ async fn job_around_an_unconfirmed_payment_returns_in_time() {
     for line in OUTAGES {
         let function = Instance::new(ROUND_TRIPS[0]).await;
         let store = &function.store;
-        let pay = async |_: &_| Ok::<_, Error>(function.connection.set_line(line));
+        let pay = async |_: &_| {
+            function.connection.set_line(line);
+            Ok::<_, Error>(())
+        };
 
         let result = function.invoke(async |options| {
             let daily = Schedule::parse("@daily", Some("UTC"))?;

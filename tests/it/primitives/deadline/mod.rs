@@ -55,6 +55,12 @@ impl Instance {
         self.connection.set_line(Line::Down);
     }
 
+    /// Stands for work that succeeds after `time`.
+    async fn work(&self, time: Duration) -> leaselock::Result<()> {
+        self.pass(time).await;
+        Ok(())
+    }
+
     async fn pass(&self, time: Duration) {
         self.world.clock.pass(time).await;
     }
