@@ -110,7 +110,8 @@ pub(crate) struct RunArgs {
     #[arg(value_hint = ValueHint::CommandWithArguments)]
     pub(crate) command: Vec<OsString>,
 
-    // Not a command-line option. Set by `elect`.
+    // Not a command-line option. Set by `elect`, which waits for the lock again after losing its
+    // lease.
     #[arg(skip)]
     pub(crate) is_election: bool,
 }
