@@ -16,7 +16,9 @@
 
 use std::process::ExitCode;
 
-use crate::args::{Command, hints};
+use clap::ArgMatches;
+
+use crate::args::{Cli, Command, hints};
 use crate::commands::{
     break_lock, detached, doctor, escape, forget, history, hold, init, ls, manual, prune, resize,
     show, status,
@@ -24,7 +26,8 @@ use crate::commands::{
 #[cfg(unix)]
 use crate::commands::{each, run};
 use crate::config::log;
-use crate::output::{exit, format, stderr};
+use crate::output::exit::{self, CliError};
+use crate::output::{format, stderr};
 use crate::sys::runtime::block_on;
 
 mod acquire;
@@ -42,26 +45,28 @@ mod sys;
 mod watchdog;
 
 fn main() -> ExitCode {
-    let (mut cli, matches) = match args::parse() {
+    let (cli, matches) = match args::parse() {
         Ok(parsed) => parsed,
         Err(error) => return usage_error(error),
     };
-    if let Err(error) = args::check_dependencies(&matches) {
-        return ExitCode::from(error.print());
+    let exit_code = execute(cli, &matches).unwrap_or_else(|error| error.print());
+
+    // Messages are written by another thread, so exiting without a flush could lose them.
+    stderr::flush();
+    ExitCode::from(exit_code)
+}
+
+/// Checks and configures the command, runs it, and returns its exit code.
+fn execute(mut cli: Cli, matches: &ArgMatches) -> Result<u8, CliError> {
+    args::check_dependencies(matches)?;
+    if let Command::Run(run) = &cli.command {
+        args::flock::check_lock_is_no_file(run)?;
     }
-    if let Command::Run(run) = &cli.command
-        && let Err(error) = args::flock::check_lock_is_no_file(run)
-    {
-        return ExitCode::from(error.print());
-    }
-    let settings = match config::configure(&mut cli, &matches) {
-        Ok(settings) => settings,
-        Err(error) => return ExitCode::from(error.print()),
-    };
+    let settings = config::configure(&mut cli, matches)?;
     let global = &cli.global;
     log::start(global);
 
-    let result = match cli.command {
+    match cli.command {
         // These three fork, so nothing before this point may start a thread or a runtime. They
         // return in every process.
         #[cfg(unix)]
@@ -91,18 +96,13 @@ fn main() -> ExitCode {
         Command::Config => commands::config::show_config(global, &settings),
         Command::Completions(args) => manual::completions(&args),
         Command::Man(args) => manual::manual(&args),
-    };
-    let exit_code = result.unwrap_or_else(|error| error.print());
-
-    // Messages are written by another thread, so exiting without a flush could lose them.
-    stderr::flush();
-    ExitCode::from(exit_code)
+    }
 }
 
 /// Builds the error that `run`, `elect` and `each` return on Windows.
 #[cfg(windows)]
-fn needs_unix() -> exit::CliError {
-    exit::CliError::new(
+fn needs_unix() -> CliError {
+    CliError::new(
         exit::USAGE,
         "`run`, `elect` and `each` need Unix, to stop a command if the lease is lost",
     )
