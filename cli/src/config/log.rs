@@ -1,5 +1,5 @@
 //! Logs the library's `tracing` events to stderr when `-v` or `LEASELOCK_LOG` is set. Otherwise we
-//! print only the library's alerts, which are its warnings on the targets below.
+//! print only the library's alerts, which are its warnings on the targets in [`start_alerts`].
 
 use std::io::{self, Write};
 
@@ -11,25 +11,6 @@ use crate::args::GlobalArgs;
 use crate::output::format;
 use crate::output::redact;
 use crate::output::stderr;
-
-/// Target for warnings that a store failed a repeat of the store check, is long overdue for one, or
-/// is a replica. The job continues, so nothing else would tell the user.
-const STORE_CHECK_TARGET: &str = "leaselock::store_check";
-/// Target for warnings about missed periods, a changed schedule or a wrong clock.
-const SCHEDULE_TARGET: &str = "leaselock::schedule";
-/// Target for the warning that `--limit` is out of date and a different limit applies.
-const RESIZED_TARGET: &str = "leaselock::resized";
-/// Target for the warning that explains why the store refuses to record a `--once` success.
-const UNRECORDED_TARGET: &str = "leaselock::unrecorded";
-/// Target for warnings that a request keeps failing. Hidden by `-q`, since the request may still
-/// succeed.
-const OUTAGE_TARGET: &str = "leaselock::outage";
-/// Target for the warning that explains why the store refused a release.
-const RELEASE_TARGET: &str = "leaselock::release";
-/// Target for warnings that kept output could not be read or erased.
-const OUTPUT_TARGET: &str = "leaselock::output";
-/// Target for the warning that `ALL_PROXY` is ignored. Hidden by `-q`.
-const PROXY_TARGET: &str = "leaselock::proxy";
 
 /// Starts logging if it was requested, and otherwise enables only the alerts.
 ///
@@ -59,19 +40,29 @@ pub(crate) fn start(global: &GlobalArgs) {
     tracing_subscriber::registry().with(layer).with(filter).init();
 }
 
-/// Prints events on the targets above in the style of the CLI's own messages. Most are printed even
-/// with `-q`.
+/// Prints the library's alerts in the style of the CLI's own messages. Most are printed even with
+/// `-q`.
 fn start_alerts(is_quiet: bool) {
     let unless_quiet = if is_quiet { LevelFilter::OFF } else { LevelFilter::WARN };
     let filter = Targets::new()
-        .with_target(STORE_CHECK_TARGET, LevelFilter::WARN)
-        .with_target(SCHEDULE_TARGET, LevelFilter::WARN)
-        .with_target(RESIZED_TARGET, LevelFilter::WARN)
-        .with_target(UNRECORDED_TARGET, LevelFilter::WARN)
-        .with_target(OUTAGE_TARGET, unless_quiet)
-        .with_target(RELEASE_TARGET, LevelFilter::WARN)
-        .with_target(OUTPUT_TARGET, LevelFilter::WARN)
-        .with_target(PROXY_TARGET, unless_quiet);
+        // Warnings that a store failed a repeat of the store check, is long overdue for one, or is
+        // a replica. The job continues, so nothing else would tell the user.
+        .with_target("leaselock::store_check", LevelFilter::WARN)
+        // Warnings about missed periods, a changed schedule or a wrong clock.
+        .with_target("leaselock::schedule", LevelFilter::WARN)
+        // The warning that `--limit` is out of date and a different limit applies.
+        .with_target("leaselock::resized", LevelFilter::WARN)
+        // The warning that explains why the store refuses to record a `--once` success.
+        .with_target("leaselock::unrecorded", LevelFilter::WARN)
+        // Warnings that a request keeps failing. Hidden by `-q`, since the request may still
+        // succeed.
+        .with_target("leaselock::outage", unless_quiet)
+        // The warning that explains why the store refused a release.
+        .with_target("leaselock::release", LevelFilter::WARN)
+        // Warnings that kept output could not be read or erased.
+        .with_target("leaselock::output", LevelFilter::WARN)
+        // The warning that `ALL_PROXY` is ignored.
+        .with_target("leaselock::proxy", unless_quiet);
     let layer = tracing_subscriber::fmt::layer()
         .without_time()
         .with_level(false)
