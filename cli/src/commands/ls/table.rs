@@ -8,6 +8,8 @@ use leaselock::inspect::{Kind, LockInfo, LockState};
 use crate::clock;
 use crate::output::{format, layout, summary, times};
 
+const HEADING: [&str; 6] = ["NAME", "STATE", "AGE", "LEFT", "HOLDER", ""];
+
 /// The cells for one lock or key.
 pub(super) struct Row {
     name: String,
@@ -55,17 +57,6 @@ impl Row {
         }
         row
     }
-
-    fn heading() -> Self {
-        Self {
-            name: "NAME".to_owned(),
-            state: "STATE".to_owned(),
-            age: "AGE".to_owned(),
-            left: "LEFT".to_owned(),
-            holder: "HOLDER".to_owned(),
-            details: String::new(),
-        }
-    }
 }
 
 /// State shared by all batches of one table.
@@ -82,12 +73,13 @@ impl Table {
     /// Formats the next batch of rows, sorted by name. The first batch includes the heading.
     pub(super) fn lines(&mut self, mut rows: Vec<Row>) -> Vec<String> {
         rows.sort_by(|a, b| a.name.cmp(&b.name));
+        let cells = |row: Row| [row.name, row.state, row.age, row.left, row.holder, row.details];
+        let mut rows: Vec<_> = rows.into_iter().map(cells).collect();
         if !self.has_heading {
-            rows.insert(0, Row::heading());
+            rows.insert(0, HEADING.map(str::to_owned));
             self.has_heading = true;
         }
-        let cells = |row: Row| [row.name, row.state, row.age, row.left, row.holder, row.details];
-        self.layout.lines(&rows.into_iter().map(cells).collect::<Vec<_>>())
+        self.layout.lines(&rows)
     }
 }
 
