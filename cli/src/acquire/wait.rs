@@ -60,16 +60,12 @@ pub(crate) async fn acquire(
     quiet: bool,
 ) -> Result<AcquireOutcome, CliError> {
     let started = Timestamp::now();
-    // This must never complete, even with `quiet`, because that would end the `select!` below.
-    let show_holder = async {
-        if quiet { std::future::pending().await } else { show_holder(stores, request).await }
-    };
     let outcome = tokio::select! {
         // Poll the signal first, so that we start no work after the user has asked us to exit.
         biased;
         signal = signals.termination_signal() => AcquireOutcome::Interrupted(signal),
         outcome = acquire_unless_deadlocked(request, timeout, quiet) => outcome?,
-        never = show_holder => match never {},
+        never = show_holder(stores, request), if !quiet => match never {},
         never = nested::announce_wait(stores, request) => match never {},
     };
 
