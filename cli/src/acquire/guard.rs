@@ -30,7 +30,7 @@ pub(crate) enum AnyGuard {
 #[derive(Clone, Debug)]
 pub(crate) struct Tokens {
     /// Each lock has its own token.
-    by_name: Vec<(String, FencingToken)>,
+    pub(crate) by_name: Vec<(String, FencingToken)>,
     /// The id of our entry in the record. `None` for several locks, which have no single id.
     pub(crate) holder: Option<String>,
 }
@@ -171,10 +171,6 @@ impl Tokens {
             [(_, token)] => Some(*token),
             _ => None,
         }
-    }
-
-    pub(crate) fn by_name(&self) -> &[(String, FencingToken)] {
-        &self.by_name
     }
 
     /// Returns a `NAME=TOKEN` line per lock, for the child's environment. A nested command uses

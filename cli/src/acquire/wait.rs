@@ -137,7 +137,7 @@ async fn acquire_unless_deadlocked(
         if let AcquireRequest::Once(_) = request {
             // Without one, don't even try: a call with a schedule would turn the outer lock into a
             // key.
-            if deadlock.into_info().done.is_none() {
+            if deadlock.info.done.is_none() {
                 return Err(error);
             }
             return match request.acquire(Some(Duration::ZERO)).await? {
@@ -146,13 +146,13 @@ async fn acquire_unless_deadlocked(
             };
         }
 
-        match (deadlock.blocker(), timeout) {
+        match (deadlock.blocker, timeout) {
             // This can never succeed, and a caller without a timeout doesn't expect "busy".
             (Blocker::Holder, None) => return Err(error),
             // Waiting would end in "busy", now and in every later run, so explain even with `-q`.
             (Blocker::Holder, Some(_)) => {
                 error.print();
-                return Ok(AcquireOutcome::Busy(deadlock.into_info()));
+                return Ok(AcquireOutcome::Busy(deadlock.info));
             }
             // The waiter may give up. If it doesn't, our timeout ends the deadlock.
             (Blocker::Waiter, Some(timeout)) if !timeout.is_zero() => {}
@@ -162,7 +162,7 @@ async fn acquire_unless_deadlocked(
                 if !quiet {
                     format::print_status(&error.message);
                 }
-                return Ok(AcquireOutcome::Busy(deadlock.into_info()));
+                return Ok(AcquireOutcome::Busy(deadlock.info));
             }
         }
     }

@@ -27,7 +27,7 @@ pub(super) async fn store(
 ) {
     let mut writes = Vec::new();
     for store in stores {
-        for (name, token) in tokens.by_name() {
+        for (name, token) in &tokens.by_name {
             writes.push(async move { store.output(name).keep(*token, text).await });
         }
     }
