@@ -259,15 +259,13 @@ impl Holder<'_> {
                     // A loss is final, so a read couldn't change the answer.
                     Some(Line::Confirm) if self.has_reported_loss => self.refuse_confirm(),
                     Some(Line::Confirm) => confirmation.set(guard.confirm().fuse()),
-                    // The next two arms handle unknown lines, and the second also handles `finish`.
-                    // The program may still be working, so we keep the lock.
-                    Some(_) if is_once => {
-                        let expected = "expected `confirm`, `finish`, `fail` or `interrupt`";
-                        self.send_with_message("error", expected);
-                    }
+                    // An unknown line, or `finish` without `--once`. The program may still be
+                    // working, so we keep the lock.
                     Some(_) => {
-                        let expected = "expected `confirm`, `release`, `fail` or `interrupt`";
-                        self.send_with_message("error", expected);
+                        let success = if is_once { "finish" } else { "release" };
+                        let expected =
+                            format!("expected `confirm`, `{success}`, `fail` or `interrupt`");
+                        self.send_with_message("error", &expected);
                     }
                     None => {
                         // The program went away without a last line, but its children may still be
