@@ -39,11 +39,9 @@ pub(super) struct Call<'a> {
 
 impl BatchOptions {
     pub(super) fn each(self, job: &Job<'_>, store: &Store) -> Each {
-        let each = request::each(job.args, &job.name, store).wait(self.waits);
-        match self.max_failures {
-            Some(limit) => each.max_failures(limit),
-            None => each,
-        }
+        let mut each = request::each(job.args, &job.name, store).wait(self.waits);
+        leaselock::set_given!(each: max_failures(self.max_failures));
+        each
     }
 }
 
