@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use leaselock::{FencingToken, HolderId};
 
+/// Parses a duration such as `30s`, `1h30m` or `PT10M`, without checking its range. Used for
+/// options, environment variables and the configuration file.
+pub(crate) use leaselock::duration::parse as duration;
+
 pub(crate) const DEFAULT_TTL: &str = "30s";
 /// The range of TTLs that the library accepts. The library itself checks only when acquiring a
 /// lock.
@@ -18,12 +22,6 @@ pub(crate) const FOREVER: &str = "forever";
 /// For a field written as `Option<_>`, clap would supply the `Some` itself. With this alias, the
 /// parser returns the whole value, and the option needs `FOREVER` as its `default_value`.
 pub(crate) type TimeLimit = Option<Duration>;
-
-/// Parses a duration such as `30s`, `1h30m` or `PT10M`, without checking its range. Used for
-/// options, environment variables and the configuration file.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    leaselock::duration::parse(text)
-}
 
 /// Parses a [`duration`] or [`FOREVER`].
 pub(crate) fn time_limit(text: &str) -> Result<TimeLimit, String> {
