@@ -13,7 +13,6 @@
 //! between the two processes. No other module reads a clock directly, so tests can skew all clocks
 //! in one place.
 
-use std::future::Future;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use leaselock::clock::Clock;
