@@ -111,7 +111,6 @@ fn note_error(record: &RecordHandle, response: &Response) {
         Response::Read(_) | Response::Write(_) => None,
         _ => return,
     };
-    *record.last_error().lock() = error.cloned();
     *record.services().last_error.lock() = error.cloned();
 }
 

@@ -40,7 +40,7 @@ use proto::machine::{
 };
 use proto::record::{HolderEntry, Kind, Record, Ticket};
 use proto::types::backoff::RETRYING;
-use proto::types::error::{Error, Result, ended_early, shut_down};
+use proto::types::error::{Result, ended_early, shut_down};
 use tokio::sync::oneshot;
 
 use crate::driver::attachments::{Attachments, Caller, Flush};
@@ -296,11 +296,6 @@ impl RecordHandle {
                 !machine.unused_tickets().any(|id| unused.contains(&id))
             }),
         )
-    }
-
-    /// The error of the record's latest read or write, if it failed.
-    pub(super) fn last_error(&self) -> &Mutex<Option<Error>> {
-        &self.slot.last_error
     }
 
     /// Whether this process's acquisitions are waiting for the lock.

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use leaselock_io::runtime::mutex::Mutex;
 use object_store::path::Path;
 use proto::machine::RecordMachine;
-use proto::types::error::Error;
 
 use crate::driver::attachments::Attachments;
 use crate::driver::slot_cache::{Evictable, EvictionCost, SlotId};
@@ -32,8 +31,6 @@ pub(super) struct Slot {
     /// Whether this is one of our own tickets and we've deleted it. Deletions bypass the machine,
     /// so its snapshot still shows a holder.
     pub(super) is_deleted: AtomicBool,
-    /// The error of the latest read or write, if it failed.
-    pub(super) last_error: Mutex<Option<Error>>,
 }
 
 impl Slot {
@@ -41,14 +38,7 @@ impl Slot {
         let machine = RecordMachine::new(Arc::clone(&name));
         let active = ActiveRecord { machine, attachments: Attachments::default() };
         let state = Mutex::new(SlotState::Active(Box::new(active)));
-        Self {
-            id,
-            name,
-            key,
-            state,
-            is_deleted: AtomicBool::new(false),
-            last_error: Mutex::default(),
-        }
+        Self { id, name, key, state, is_deleted: AtomicBool::new(false) }
     }
 
     pub(super) fn current_use(&self) -> RecordUse {
