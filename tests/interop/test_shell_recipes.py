@@ -335,7 +335,7 @@ def test_job_that_is_renamed_keeps_its_cursor_and_its_period(site):
     host.run("leaselock", "forget", "--force", "--cursor", "500", "new")
     host.run(*shlex.split(f"{SCHEDULED} new -- true"))
     expect(host.exit_code(shlex.split(f"{SCHEDULED} new -- false")), 0, "the job after the mark")
-    assert '"500"' in host.run("leaselock", "show", "new")
+    expect(json.loads(host.run("leaselock", "show", "--json", "new"))["next_cursor"], "500", "the job's cursor")
 
 
 @pytest.mark.parametrize("has_job_run", [False, True])
