@@ -411,7 +411,9 @@ def test_batch_in_short_invocations_starts_each_item_once(scene: Scene) -> None:
     scene.carrier.during_work = lambda: time.sleep(0.6)
 
     progress = []
-    while (result := instance.invoke(time_limit=6)).end != "response":
+    # A call that continues a batch needs up to six round trips before its first item. In 6 s, it has only 3 s for them.
+    time_limit = 6 if scene.latency < 0.1 else 8
+    while (result := instance.invoke(time_limit=time_limit)).end != "response":
         # If the host stalls, an item's success may not be stored in time.
         instance.expect_error(result, "ShutDown", "Unconfirmed")
         progress.append(len(scene.carrier.orders))
